@@ -18,6 +18,8 @@ pub struct MemberPorts {
     /// A runtime takes its tasks in turn. On a shared one, a heartbeat waits behind the sessions of
     /// thousands of agents, and the followers replace a leader that is only busy.
     pub raft_runtime: Option<Handle>,
+    /// It runs inside one command, as with `--local`, and so begins no change of its own.
+    pub ends_with_command: bool,
 }
 
 /// The real network and disks.
@@ -28,6 +30,7 @@ impl Default for MemberPorts {
             disks: Arc::new(Sled),
             snapshot_every: SNAPSHOT_EVERY,
             raft_runtime: None,
+            ends_with_command: false,
         }
     }
 }

@@ -164,8 +164,14 @@ async fn run_member(
     let peer_server = serve(peer_router, acceptor, shutdown.clone());
     tasks.running.spawn_on(peer_server, &raft_runtime);
 
-    let (public_routes, reads) =
-        services::start(&parts, &auth, health_service, wait_reasons, &mut tasks)?;
+    let (public_routes, reads) = services::start(
+        &parts,
+        &auth,
+        health_service,
+        wait_reasons,
+        ports.ends_with_command,
+        &mut tasks,
+    )?;
     let public_router = server().add_routes(public_routes.clone());
     let acceptor = new_acceptor(grpc_listener, Alpn::Grpc, &keys, &authorizer);
     tasks.spawn(serve(public_router, acceptor, shutdown.clone()));

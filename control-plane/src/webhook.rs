@@ -1,4 +1,4 @@
-//! Reports operations that end or stall to a webhook.
+//! Reports to a webhook the operations that end or stall, and the changes that kctl undoes later.
 //!
 //! Every member sees each event, and the leader of that moment posts it. The replicated state does
 //! not record deliveries, so an event is lost if that member dies first.
@@ -7,6 +7,7 @@ mod delivery;
 mod event;
 mod stalls;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,6 +84,7 @@ impl Webhook {
             () = shutdown.cancelled() => {}
             () = watch_ends(publisher, enqueue) => {}
             () = self.watch_stalls(&publisher.consensus, views, enqueue) => {}
+            () = watch_undos(&publisher.consensus, views, enqueue) => {}
         }
     }
 
@@ -151,6 +153,33 @@ async fn watch_ends(publisher: &StatusPublisher, enqueue: impl Fn(Event)) {
         }
     };
     tokio::join!(following, reporting);
+}
+
+/// Enqueues an event for each undo that kctl has begun by itself, once it has ended.
+async fn watch_undos(
+    consensus: &Consensus,
+    views: &watch::Receiver<Arc<StatusView>>,
+    enqueue: impl Fn(Event),
+) {
+    let started_at = Timestamp::now().to_proto();
+    let mut known = BTreeSet::new();
+    loop {
+        tokio::time::sleep(TICK).await;
+        let view = views.borrow().clone();
+        for undo in view
+            .changes
+            .iter()
+            .filter(|change| change.unanswered && !change.is_running())
+        {
+            let is_new = undo
+                .created_at
+                .is_some_and(|at| at.seconds >= started_at.seconds);
+            // Followers note them too, so that a new leader does not report them again.
+            if is_new && known.insert((undo.group.clone(), undo.id)) && is_elected(consensus) {
+                enqueue(Event::undone(undo));
+            }
+        }
+    }
 }
 
 /// Whether this member won the last election, even if no quorum has confirmed it yet. A new leader

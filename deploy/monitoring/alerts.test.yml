@@ -145,23 +145,6 @@ tests:
           - exp_labels: {severity: warning, job: kctl, kind: member, machine: "2", directory: /data}
             exp_annotations: {summary: /data on member 2 has 100MiB free., action: kctl status}
 
-  - name: denials fire one alert until they are undone or accepted
-    interval: 1m
-    input_series:
-      - {series: 'up{job="kctl", instance="a"}', values: 1x20}
-      - {series: 'kctl_raft_leader{job="kctl", instance="a"}', values: 1x20}
-      - {series: 'kctl_config_denials{job="kctl", instance="a", group="edge"}', values: 1x10 0x9}
-      - {series: 'kctl_config_denials{job="kctl", instance="a", group="default"}', values: 0x20}
-      - {series: 'kctl_problems{job="kctl", instance="a", severity="error", code="CONFIG_DENIES"}', values: 1x10 stale}
-    alert_rule_test:
-      - alertname: KctlConfigDenies
-        eval_time: 2m
-        exp_alerts:
-          - exp_labels: {severity: critical, job: kctl, group: edge}
-            exp_annotations: {summary: A configuration in group edge denies requests that used to succeed., action: kctl status}
-      - {alertname: KctlProblem, eval_time: 10m, exp_alerts: []}
-      - {alertname: KctlConfigDenies, eval_time: 12m, exp_alerts: []}
-
   - name: a missing scrape job is reported
     interval: 1m
     input_series:

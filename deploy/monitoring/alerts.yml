@@ -61,7 +61,7 @@ groups:
       - alert: KctlProblem
         expr: >-
           max by (job, code) (
-            kctl_problems{severity="error", code!~"PLUGIN_THROWS|WORKERS_CRASH|ERRORS_ROSE|REJECTIONS_ROSE|DENIALS_VANISHED|REQUESTS_SLOW|CONFIG_DENIES"}
+            kctl_problems{severity="error", code!~"PLUGIN_THROWS|WORKERS_CRASH|ERRORS_ROSE|REJECTIONS_ROSE|DENIALS_VANISHED|REQUESTS_SLOW"}
             and on (job, instance) kctl_raft_leader == 1
           ) > 0
         for: 5m
@@ -79,14 +79,6 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Nodes whose clients are served worse ({{ $labels.code }}): {{ $value }}."
-          action: kctl status
-
-      - alert: KctlConfigDenies
-        expr: max by (job, group) (kctl_config_denials and on (job, instance) kctl_raft_leader == 1) > 0
-        for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: "A configuration in group {{ $labels.group }} denies requests that used to succeed."
           action: kctl status
 
       - alert: KctlMemoryGrows

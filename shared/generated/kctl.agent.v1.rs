@@ -1004,6 +1004,12 @@ pub struct RouteSpan {
     /// How many took at least 50 ms, 100 ms, and so on by doubling up to 6.4 s. Zeros are left out.
     #[prost(uint32, repeated, tag = "10")]
     pub slower: ::prost::alloc::vec::Vec<u32>,
+    /// Those of `successes` that send the client elsewhere.
+    #[prost(uint32, tag = "11")]
+    pub redirects: u32,
+    /// Those of `client_errors` with 429.
+    #[prost(uint32, tag = "12")]
+    pub throttled: u32,
 }
 /// What happened on a node in a stretch of time.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1409,6 +1415,10 @@ pub struct IntendedEffects {
     /// No finding stops the upgrade.
     #[prost(bool, tag = "4")]
     pub findings: bool,
+    #[prost(bool, tag = "5")]
+    pub server_errors: bool,
+    #[prost(bool, tag = "6")]
+    pub limits: bool,
 }
 /// This message and the next four are as in kctl.v1.RehearsalView.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1429,6 +1439,12 @@ pub struct RehearsalReport {
     pub is_cut_short: bool,
     #[prost(bool, tag = "8")]
     pub none_passed: bool,
+    /// Everything was tested, and the upstreams get the same requests as before.
+    #[prost(bool, tag = "9")]
+    pub spares_upstreams: bool,
+    /// A client that was denied now passes with a credential that the configuration names.
+    #[prost(bool, tag = "10")]
+    pub admits_clients: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangedLines {

@@ -388,30 +388,9 @@ pub struct GroupView {
     /// Migrations that kctl does not finish, because the installed releases lack them.
     #[prost(message, repeated, tag = "20")]
     pub pending_teardowns: ::prost::alloc::vec::Vec<MigrationView>,
-    /// What happens when a change of configurations turns successes into denials: "report" or "undo".
-    #[prost(string, tag = "18")]
-    pub config_denials: ::prost::alloc::string::String,
-    /// Newest first.
-    #[prost(message, repeated, tag = "19")]
-    pub denials: ::prost::alloc::vec::Vec<DenialsView>,
     /// Limits each wait for traffic. Absent: 30 seconds.
     #[prost(uint64, optional, tag = "21")]
     pub max_watch_ms: ::core::option::Option<u64>,
-}
-/// A revision of configurations that has turned steady successes into 4xx, and is neither taken back nor accepted.
-#[derive(serde::Serialize, serde::Deserialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DenialsView {
-    #[prost(uint32, tag = "1")]
-    pub revision: u32,
-    /// The plugins whose configurations can be the cause.
-    #[prost(string, repeated, tag = "2")]
-    pub plugins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Names the change, these configurations, the route and its figures.
-    #[prost(string, tag = "3")]
-    pub message: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "4")]
-    pub undo: ::core::option::Option<SuggestedUndo>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -891,7 +870,7 @@ pub struct DifferenceView {
     /// "failure" (it stops the upgrade), "warning" or "note".
     #[prost(string, tag = "1")]
     pub severity: ::prost::alloc::string::String,
-    /// "opened", "error", "hang", "denied", "status", "wait", "order", "target", "header", "body" or "output".
+    /// "opened", "error", "5xx", "hang", "denied", "status", "wait", "order", "target", "header", "body" or "output".
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// Such as "route pay", "GET without credentials" and "401 → 200".
@@ -1241,6 +1220,9 @@ pub struct ChangeView {
     /// What a rollback or the way back has not restored, e.g. "migration 001_burst of rate-guard".
     #[prost(string, repeated, tag = "21")]
     pub remains: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// kctl has begun this undo by itself within the last day, and no later change has touched its plugins.
+    #[prost(bool, tag = "22")]
+    pub unanswered: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1395,9 +1377,6 @@ pub struct SetGroupRequest {
     /// Accept plugins without a signature again.
     #[prost(bool, tag = "13")]
     pub no_signers: bool,
-    /// When a change of configurations turns successes into denials: "report" or "undo"; empty: no change.
-    #[prost(string, tag = "14")]
-    pub config_denials: ::prost::alloc::string::String,
     /// Limits each wait for traffic, unless a change has its own limit; at most 10 minutes.
     #[prost(uint64, optional, tag = "15")]
     pub max_watch_ms: ::core::option::Option<u64>,
@@ -1453,9 +1432,9 @@ pub struct RolloutPolicy {
     pub no_traffic_check: bool,
     #[prost(message, repeated, tag = "12")]
     pub probes: ::prost::alloc::vec::Vec<Probe>,
-    /// Intended effects of the release, which fail no node: "4xx" (more such answers), "slower" (requests take longer),
-    /// "open" (denied requests now pass). With "rehearsal", no finding of the rehearsal stops an install, and all checks on
-    /// traffic stay on; it is invalid for a removal or an undo.
+    /// Intended effects, which do not stop the change: "4xx" (requests are denied), "5xx" (a plugin or an upstream answers
+    /// so), "slower" (requests take longer), "open" (denied requests now pass). With "rehearsal", no finding of the
+    /// rehearsal stops it, and all checks on traffic stay on.
     #[prost(string, repeated, tag = "13")]
     pub accept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Limits each wait for traffic; at most 10 minutes. Absent: the group's setting.
@@ -7078,8 +7057,7 @@ pub struct ApplyConfigsRequest {
     /// As in StartChangeRequest. ChangeService.List finds the running change by it.
     #[prost(string, tag = "7")]
     pub intent: ::prost::alloc::string::String,
-    /// Intended effects: "4xx" (routes deny the requests that they served), "slower" (a request hangs in the rehearsal),
-    /// "rehearsal" (all findings of the rehearsal), "harm" (values that a rescue has taken back).
+    /// As in RolloutPolicy. "harm" allows values that a rescue has taken back.
     #[prost(string, repeated, tag = "8")]
     pub accept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The texts in `configs` that come from environment variables. The history masks the fields that have them.
@@ -7221,9 +7199,6 @@ pub struct ConfigRevisionView {
     /// As in ChangeStepView.
     #[prost(string, repeated, tag = "17")]
     pub what: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Set while its denials are a problem.
-    #[prost(message, optional, tag = "18")]
-    pub denials: ::core::option::Option<DenialsView>,
     /// For an automatic undo: the fields and configurations that it left, because others had changed them.
     #[prost(string, repeated, tag = "19")]
     #[serde(default)]
@@ -7232,23 +7207,6 @@ pub struct ConfigRevisionView {
     #[prost(message, optional, tag = "20")]
     #[serde(default)]
     pub traffic_notes: ::core::option::Option<TrafficNotesView>,
-}
-#[derive(serde::Serialize, serde::Deserialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AcceptConfigsRequest {
-    #[prost(string, tag = "1")]
-    pub group: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub reason: ::prost::alloc::string::String,
-    #[prost(bool, tag = "3")]
-    pub dry_run: bool,
-}
-#[derive(serde::Serialize, serde::Deserialize)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct AcceptConfigsResponse {
-    /// Empty if there was nothing to accept.
-    #[prost(message, repeated, tag = "1")]
-    pub accepted: ::prost::alloc::vec::Vec<DenialsView>,
 }
 /// The values that the last change of a plugin's release has taken out of effect.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -7510,31 +7468,6 @@ pub mod config_service_client {
                 .insert(GrpcMethod::new("kctl.v1.ConfigService", "History"));
             crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Records that the denials which the group has now are intended, so that they are no longer a problem. Kong does not change.
-        pub async fn accept(
-            &mut self,
-            request: impl tonic::IntoRequest<super::AcceptConfigsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AcceptConfigsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::wire::unary::UnaryCodec;
-            let path = http::uri::PathAndQuery::from_static(
-                "/kctl.v1.ConfigService/Accept",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kctl.v1.ConfigService", "Accept"));
-            crate::wire::unary::call(&mut self.inner, req, path, codec).await
-        }
     }
 }
 /// Generated server implementations.
@@ -7609,16 +7542,6 @@ pub mod config_service_server {
         ) -> impl Future<
             Output = std::result::Result<
                 tonic::Response<super::ConfigHistoryResponse>,
-                tonic::Status,
-            >,
-        > + Send;
-        /// Records that the denials which the group has now are intended, so that they are no longer a problem. Kong does not change.
-        fn accept(
-            &self,
-            request: tonic::Request<super::AcceptConfigsRequest>,
-        ) -> impl Future<
-            Output = std::result::Result<
-                tonic::Response<super::AcceptConfigsResponse>,
                 tonic::Status,
             >,
         > + Send;
@@ -7961,52 +7884,6 @@ pub mod config_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HistorySvc(inner);
-                        let codec = crate::wire::unary::UnaryCodec;
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = crate::wire::unary::serve(&mut grpc, method, req)
-                            .await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/kctl.v1.ConfigService/Accept" => {
-                    #[allow(non_camel_case_types)]
-                    struct AcceptSvc<T: ConfigService>(pub Arc<T>);
-                    impl<
-                        T: ConfigService,
-                    > tonic::server::UnaryService<super::AcceptConfigsRequest>
-                    for AcceptSvc<T> {
-                        type Response = super::AcceptConfigsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AcceptConfigsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ConfigService>::accept(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AcceptSvc(inner);
                         let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -47,7 +47,6 @@
     "kctl.v1.ConfigService/Apply",
     "kctl.v1.ConfigService/List",
     "kctl.v1.ConfigService/History",
-    "kctl.v1.ConfigService/Accept",
     "kctl.v1.ChangeService/List",
     "kctl.v1.ChangeService/Get",
     "kctl.v1.ChangeService/Start",

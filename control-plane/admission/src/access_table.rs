@@ -170,7 +170,6 @@ pub const TABLE: &[AccessRule] = &[
     // The handler shows secret values only to operators.
     viewer("kctl.v1.ConfigService/List"),
     viewer("kctl.v1.ConfigService/History"),
-    operator("kctl.v1.ConfigService/Accept"),
     viewer("kctl.v1.ChangeService/List"),
     viewer("kctl.v1.ChangeService/Get"),
     operator("kctl.v1.ChangeService/Start"),

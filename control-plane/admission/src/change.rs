@@ -3,6 +3,7 @@
 //!
 //! A step's requests are admitted like any other, once it is the step's turn.
 
+mod breakdown;
 mod consent;
 mod rescue;
 mod retry;
@@ -21,6 +22,7 @@ use kctl_state::state::batch::MAX_BATCH;
 use kctl_state::state::changes::{ChangeRecord, ChangeStep};
 use kctl_state::state::operation::RequestKey;
 
+pub use self::breakdown::list_due_undos;
 pub use self::consent::ensure_spares_foreign_configs;
 pub use self::retry::{ensure_no_second_effect, ensure_valid_retry};
 pub use self::undo::{conflict, plan_undo, repeat_undo, request_way_back};

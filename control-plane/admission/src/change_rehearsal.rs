@@ -11,6 +11,7 @@ use kctl_protocol::proto::v1;
 use kctl_protocol::spec::ReleaseRef;
 use kctl_state::desired::signature_policy;
 use kctl_state::state::ensure_no_conflict;
+use kctl_state::state::operation::Accepted;
 use kctl_state::state::rejections::unknown_group;
 use kctl_views::ViewSources;
 
@@ -97,6 +98,10 @@ fn build_install(group: &GroupName, coming: &v1::ComingRelease) -> v1::InstallRe
         allow_downgrade: true,
         allow_shadow: true,
         adopt: true,
+        policy: Some(v1::RolloutPolicy {
+            accept: vec![Accepted::Harm.into()],
+            ..v1::RolloutPolicy::default()
+        }),
         ..v1::InstallRequest::default()
     }
 }

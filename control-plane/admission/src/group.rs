@@ -42,10 +42,8 @@ pub fn parse_changes(
     }
     changes.extend(request.shares_database.map(GroupChange::SharesDatabase));
     changes.extend(request.own_config.map(GroupChange::ConfigsInFiles));
-    // Drift is what other tools change in kctl's configurations. Denials are requests that a new
-    // configuration rejects. kctl either reports these, or takes them back.
-    changes.extend(parse_mode(&request.config_drift, "heal")?.map(GroupChange::HealConfigs));
-    changes.extend(parse_mode(&request.config_denials, "undo")?.map(GroupChange::UndoDenials));
+    // Drift is what other tools change in kctl's configurations.
+    changes.extend(parse_drift(&request.config_drift)?.map(GroupChange::HealConfigs));
     changes.extend(max_watch::parse_setting(request)?);
     for fields in &request.secret_fields {
         changes.push(parse_secret_fields(fields)?);
@@ -82,14 +80,14 @@ fn parse_windows(request: &v1::SetGroupRequest) -> Result<Option<GroupChange>, F
     Ok(Some(GroupChange::Windows(windows)))
 }
 
-/// Whether a setting asks for `action` in place of a report; `None` if it is not set.
-fn parse_mode(mode: &str, action: &str) -> Result<Option<bool>, Fault> {
+/// Whether kctl is to heal drift; `None` if the setting stays.
+fn parse_drift(mode: &str) -> Result<Option<bool>, Fault> {
     match mode {
         "" => Ok(None),
         "report" => Ok(Some(false)),
-        _ if mode == action => Ok(Some(true)),
+        "heal" => Ok(Some(true)),
         _ => Err(invalid_setting(format!(
-            "{mode:?} is not one of report and {action}"
+            "{mode:?} is not one of report and heal"
         ))),
     }
 }

@@ -139,6 +139,10 @@ pub fn check(
         findings::ensure_no_teardown_is_lacking(&title, &plan)?;
     }
     let mut warnings = findings::list_warnings(&title, &plan);
+    let installed = sources.state.plugin(&candidate.group, &candidate.plugin);
+    if installed.is_some_and(|plugin| plugin.release.is_some()) {
+        warnings.extend(findings::announce_teardowns(&title, &plan));
+    }
     if !plan.applied.is_empty() || !plan.of_release.is_empty() {
         warnings.extend(warn_of_unknown_releases(sources.state, candidate, releases));
     }

@@ -45,24 +45,13 @@ pub(crate) fn parse_accepted(requested: &[String]) -> Result<BTreeSet<Accepted>,
     let unknown = |text| {
         invalid(
             format!("{text:?} is nothing that a rollout can accept"),
-            "--accept 4xx, slower, open, rehearsal or harm",
+            "--accept 4xx, 5xx, slower, open, rehearsal or harm",
         )
     };
     requested
         .iter()
         .map(|text| Accepted::parse(text).ok_or_else(|| unknown(text)))
         .collect()
-}
-
-/// Rejects `--accept rehearsal` for a `change` that is never rehearsed, such as "a removal".
-pub(crate) fn reject_accepted_rehearsal(accept: &[String], change: &str) -> Result<(), Fault> {
-    if parse_accepted(accept)?.contains(&Accepted::Rehearsal) {
-        return Err(invalid(
-            format!("{change} is not rehearsed, so it has no findings to accept"),
-            "leave --accept rehearsal out",
-        ));
-    }
-    Ok(())
 }
 
 /// Builds the policy of an operation on `node_count` nodes. An empty or zero field means its
@@ -72,9 +61,6 @@ pub(super) fn resolve(
     policy: v1::RolloutPolicy,
     node_count: usize,
 ) -> Result<Policy, Fault> {
-    if kind == OperationKind::Remove {
-        reject_accepted_rehearsal(&policy.accept, "a removal")?;
-    }
     let waves = resolve_waves(policy.waves, policy.canary, node_count)?;
     let parallel = if policy.max_parallel.is_empty() {
         waves::DEFAULT_MAX_PARALLEL

@@ -12,6 +12,7 @@
 
 use std::cmp::Ordering;
 
+use kctl_protocol::change::ChangeKind;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::v1;
@@ -21,7 +22,9 @@ use kctl_rollout::{runbook, traffic};
 use kctl_state::state::changes::ChangeRecord;
 use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::model::ClusterState;
-use kctl_state::state::operation::{OnFailure, Operation, Preflight, StepKind, TrafficCheck};
+use kctl_state::state::operation::{
+    Accepted, OnFailure, Operation, Preflight, StepKind, TrafficCheck,
+};
 use kctl_views::ViewSources;
 
 /// Sets the purpose of an install. A rescue also gets a quicker policy, but keeps what `requested`
@@ -62,9 +65,16 @@ pub(super) fn assign(
     Ok(())
 }
 
-/// Lets the removal of a harmful plugin pass the maintenance windows. It is not watched, because an
-/// abort would bring the harm back.
+/// Says what the removal's command asks for. That of a harmful plugin passes the maintenance
+/// windows, and is not watched, because an abort would bring the harm back.
 pub(super) fn assign_to_removal(state: &ClusterState, operation: &mut Operation) {
+    let asked: &[_] = match find_starting_change(state, operation).map(|change| change.kind) {
+        // Its files only lack the plugin.
+        Some(ChangeKind::Apply) => &[],
+        Some(ChangeKind::Undo) => &[Accepted::Open, Accepted::Rejections, Accepted::Slower],
+        _ => &[Accepted::Open],
+    };
+    operation.policy.accept.extend(asked);
     operation.policy.is_way_back = is_step_of_way_back(state, operation);
     if operation.policy.is_way_back || is_step_of_rescue(state, operation) {
         operation.policy.purpose = Purpose::Rescue;

@@ -21,8 +21,6 @@ use kctl_views::ViewSources;
 pub const NAMED_EDITS: usize = 10;
 /// The log lists the fields of an edit only up to this many.
 const LISTED_FIELDS: usize = 16;
-/// Agents count traffic separately for up to this many scopes. Each makes every report larger.
-const MAX_SEPARATE_SCOPES: usize = 8;
 
 /// The record of `changes`. `values` names the encrypted file with their values. The caller fills
 /// in the fields that are left empty here.
@@ -99,20 +97,6 @@ fn list_fields(change: &EntityChange) -> BTreeSet<&str> {
         .map(|field| field.path.trim_prefix("config."))
         .filter_map(|path| path.split('.').next())
         .collect()
-}
-
-/// The scopes whose traffic agents count separately, to show which edit denies requests. Empty if
-/// there is only one scope, or too many.
-pub fn separate_scopes(changes: &[EntityChange]) -> BTreeMap<String, RouteScope> {
-    let scopes: BTreeMap<_, _> = changes
-        .iter()
-        .map(|change| (change.names.describe(), routes_of(change)))
-        .collect();
-    if (2..=MAX_SEPARATE_SCOPES).contains(&scopes.len()) {
-        scopes
-    } else {
-        BTreeMap::new()
-    }
 }
 
 /// The plugins that `revision` has edited, except those whose configurations a removal has deleted.

@@ -22,7 +22,6 @@ use kctl_state::state::operation::{Operation, OperationStep, StepKind};
 use kctl_views::ViewSources;
 
 use crate::install::install_revision;
-use crate::policy::reject_accepted_rehearsal;
 use crate::{Decision, hybrid, recognize_retry, request};
 
 pub use self::obstacle::{BlockingOperation, obstacle_to_undo};
@@ -39,9 +38,6 @@ pub fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decis
         return Ok(decision);
     }
 
-    if let Some(policy) = &request.policy {
-        reject_accepted_rehearsal(&policy.accept, "an undo")?;
-    }
     let plugin = request::parse_plugin(&request.plugin)?;
     let group = request::parse_group(&request.group)?;
     let record = state.groups.get(&group).cloned().unwrap_or_default();

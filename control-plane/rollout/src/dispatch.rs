@@ -10,7 +10,7 @@ use kctl_state::state::command::Command;
 use kctl_state::state::operation::OperationStep;
 
 use super::round::{Decision, PlanningRound};
-use super::{barrier, batch, limits, rescue, traffic};
+use super::{barrier, batch, limits, migrations, rescue, traffic};
 
 /// Lets as many nodes act as the limits allow. None acts outside of a maintenance window, while a
 /// person has put it or its group on hold, or while another operation of the same batch is behind.
@@ -23,7 +23,8 @@ pub(super) fn decide(
 ) -> Decision {
     let operation = round.operation;
     let obstacle = batch::check_siblings_caught_up(round, step)
-        .or_else(|| limits::check_group_open(round, step.kind));
+        .or_else(|| limits::check_group_open(round, step.kind))
+        .or_else(|| migrations::check_earlier_teardown(round, step));
     if let Some(waiting) = obstacle {
         return Decision::wait([waiting]);
     }

@@ -2,17 +2,23 @@
 //!
 //! That second part of a migration, the teardown, deletes what former releases still read. So the
 //! leader requests it (`FinishMigrations`) only when no node of the same database may run another
-//! release.
+//! release, and the minutes after the upgrade have shown no need for one.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::spec::NodeStatus;
+use kctl_protocol::spec::migration::Migration;
 use kctl_protocol::time::Timestamp;
+use kctl_state::state::batch;
 use kctl_state::state::model::{ClusterState, Node};
-use kctl_state::state::operation::{Operation, StepKind};
+use kctl_state::state::operation::{Operation, OperationStep, Phase, StepKind};
 
 use super::fleet::{Fleet, Liveness, current_report};
+use crate::round::PlanningRound;
+use crate::traffic::is_harmed;
+use crate::traffic::later::AFTER_CHANGE_MS;
+use crate::waiting::WaitingOn;
 
 /// Whether `node` may finish its migrations: every node of its group and of its database has
 /// reported that it runs no other release of the plugins with migrations, and no operation is about
@@ -24,6 +30,10 @@ pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Times
     let Some(status) = fleet.status(node) else {
         return false;
     };
+
+    if is_teardown_deferred(state, fleet, node, now) {
+        return false;
+    }
 
     let loaded = status
         .plugins
@@ -53,6 +63,86 @@ pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Times
         }
     }
     true
+}
+
+/// Whether an upgrade on the node's database may still have to be undone, which its teardown would
+/// prevent: it is less than ten minutes old, or harms clients.
+pub fn is_teardown_deferred(
+    state: &ClusterState,
+    fleet: &Fleet,
+    node: &NodeId,
+    now: Timestamp,
+) -> bool {
+    let Some(record) = state.nodes.get(node) else {
+        return false;
+    };
+    let list_nodes = |upgrade: &Operation| {
+        let nodes = state.nodes.iter().filter(|(_, other)| {
+            other.group == upgrade.group && is_on_same_database(record, other)
+        });
+        Vec::from_iter(nodes.map(|(node, _)| node))
+    };
+    let mut upgrades = state.operations.values().filter(|upgrade| {
+        let installed = state.plugin(&upgrade.group, &upgrade.plugin);
+        upgrade.phase == Phase::Succeeded
+            && upgrade.previous.is_some()
+            && list_new(upgrade)
+                .iter()
+                .any(|migration| migration.has_teardown)
+            && installed.is_some_and(|plugin| plugin.release == Some(upgrade.release))
+            && !list_nodes(upgrade).is_empty()
+    });
+    // Kong runs no further migration of a plugin before that teardown.
+    let is_needed = upgrades.clone().any(|upgrade| {
+        let next = state.operation_on(&upgrade.group, &upgrade.plugin);
+        next.is_some_and(|next| runs_migrations(state, next))
+    });
+    !is_needed
+        && upgrades.any(|upgrade| {
+            let mut nodes = list_nodes(upgrade).into_iter();
+            upgrade
+                .finished_at
+                .is_some_and(|at| now.since(at) < AFTER_CHANGE_MS)
+                || nodes.any(|node| is_harmed(state, fleet, node, &upgrade.plugin, now))
+        })
+}
+
+fn list_new(operation: &Operation) -> Vec<&Migration> {
+    operation
+        .migrations
+        .iter()
+        .flat_map(|plan| plan.list_new())
+        .collect()
+}
+
+/// Whether the operation, or another of its batch, brings new migrations.
+fn runs_migrations(state: &ClusterState, operation: &Operation) -> bool {
+    let mut batch = batch::siblings(state, operation).chain([operation]);
+    !operation.policy.rehearsal_only && batch.any(|own| !list_new(own).is_empty())
+}
+
+/// Holds the first reload of an operation with migrations, while a teardown that they need runs.
+pub(crate) fn check_earlier_teardown(
+    round: &PlanningRound<'_>,
+    step: &OperationStep,
+) -> Option<WaitingOn> {
+    let PlanningRound {
+        state,
+        fleet,
+        now,
+        operation,
+    } = *round;
+    // A teardown that keeps failing makes the node fail, with the reason.
+    let is_overdue = now.since(round.step_started_at()) > operation.policy.node_deadline_ms;
+    if step.kind != StepKind::Enable || is_overdue || !runs_migrations(state, operation) {
+        return None;
+    }
+    let (node, _) = state.nodes_of(&operation.group).find(|(node, _)| {
+        fleet.status(node).is_some_and(has_unfinished_migrations)
+            && may_finish(state, fleet, node, now)
+    })?;
+    let message = format!("{node} first finishes the migrations of the installed releases");
+    Some(round.waiting_on(node, Code::MIGRATIONS_UNFINISHED, message))
 }
 
 /// Whether the node reports that its `kong migrations finish` is outstanding.

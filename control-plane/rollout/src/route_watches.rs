@@ -11,6 +11,7 @@ pub mod recent;
 
 use std::collections::BTreeSet;
 
+use kctl_protocol::intent::Effect;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::routes::{self, RouteScope, RouteSelector};
 use kctl_state::state::changes::effects::ChangePart;
@@ -48,10 +49,9 @@ pub fn part_key(group: &GroupName, part: ChangePart<'_>) -> String {
     }
 }
 
-/// The key under which agents report the routes of one scope of a revision, such as one service.
-/// Separate figures tell which of the revision's edits has caused harm.
-pub(crate) fn scope_key(revision_key: &str, index: usize) -> String {
-    format!("{revision_key}/{index}")
+/// The key under which agents report the routes on which a revision asks for `effect`.
+pub(crate) fn asked_key(revision_key: &str, effect: Effect) -> String {
+    format!("{revision_key}/{effect}")
 }
 
 /// Whether the report has the routes of a change that is still being watched.
@@ -83,10 +83,8 @@ pub struct WatchedChange<'a> {
 enum Subject<'a> {
     Release(&'a Operation),
     Removal(&'a Operation),
-    /// All scopes of a revision together. A scope is the route or service of a configuration.
+    /// Scopes of a revision. A scope is the route or service of a configuration.
     Revision(&'a BTreeSet<RouteScope>),
-    /// One of those scopes, reported on its own.
-    Scope(&'a RouteScope),
 }
 
 impl<'a> Subject<'a> {
@@ -123,7 +121,7 @@ impl<'a> WatchedChange<'a> {
             has_ended: self.later_ms.is_some(),
             entity_count: match self.subject {
                 Subject::Removal(operation) => operation.entities.len(),
-                Subject::Release(_) | Subject::Revision(_) | Subject::Scope(_) => 0,
+                Subject::Release(_) | Subject::Revision(_) => 0,
             },
         }
     }
@@ -137,7 +135,6 @@ impl<'a> WatchedChange<'a> {
                 (Some(&operation.plugin), collect_scopes(scopes))
             }
             Subject::Revision(scopes) => (None, scopes.clone()),
-            Subject::Scope(scope) => (None, BTreeSet::from([scope.clone()])),
         };
         RouteSelector {
             plugin: plugin.map(ToString::to_string),
@@ -295,9 +292,9 @@ fn list_watches_of_revision<'a>(
     let key = revision_key(group, revision);
     let subject = Subject::Revision(&watch.scopes);
     let mut changes = vec![WatchedChange::in_progress(key.clone(), subject)];
-    for (index, scope) in watch.separate_scopes.values().enumerate() {
-        let key = scope_key(&key, index);
-        changes.push(WatchedChange::in_progress(key, Subject::Scope(scope)));
+    for (effect, scopes) in &watch.asked {
+        let key = asked_key(&key, *effect);
+        changes.push(WatchedChange::in_progress(key, Subject::Revision(scopes)));
     }
     changes
 }

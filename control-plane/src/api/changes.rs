@@ -5,6 +5,7 @@
 //! them, so a change outlives both its client and the leader. A repeated command joins the running
 //! change with the same intent, a hash of the state that it asks for.
 
+mod breakdowns;
 pub mod steps;
 
 use std::sync::Arc;

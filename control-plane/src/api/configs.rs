@@ -29,10 +29,8 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::proto::v1::config_service_server::ConfigService;
-use kctl_state::state::Command;
 use kctl_state::state::access::Role;
 use kctl_state::state::operation::TrafficCheck;
-use kctl_state::state::rejections::unknown_group;
 use kctl_views::configs::history_view;
 use kctl_views::forecast::list_inherited;
 use parking_lot::Mutex;
@@ -151,35 +149,6 @@ impl ConfigService for ConfigApi {
         let group = parse_allowed_group(&request.into_inner().group)?;
         let history = self.member.view(|sources| history_view(sources, &group))?;
         Ok(Response::new(history))
-    }
-
-    /// Accepts the group's denials as intended: the 4xx that clients get since a revision, in place
-    /// of successes. A group without denials is no error, so that a retry succeeds.
-    async fn accept(
-        &self,
-        request: Request<v1::AcceptConfigsRequest>,
-    ) -> Result<Response<v1::AcceptConfigsResponse>, Status> {
-        let request = self.member.accept_as_leader(request).await?;
-        let group = parse_allowed_group(&request.group)?;
-        let reason = request::parse_reason(&request.reason)?;
-        let denials = self
-            .member
-            .view(|sources| sources.group(&group))
-            .ok_or_else(|| unknown_group(&group))?
-            .denials;
-        if !denials.is_empty() {
-            let command = Command::AcceptDenials {
-                group,
-                revisions: denials.iter().map(|entry| entry.revision).collect(),
-                reason,
-            };
-            self.member
-                .propose_or_dry_run(vec![command], request.dry_run, |_| ())
-                .await?;
-        }
-        Ok(Response::new(v1::AcceptConfigsResponse {
-            accepted: denials,
-        }))
     }
 }
 

@@ -49,6 +49,7 @@ pub(super) fn start(
     auth: &AuthLayer,
     health: HealthServer<impl Health>,
     wait_reasons: watch::Sender<Arc<WaitingReport>>,
+    ends_with_command: bool,
     tasks: &mut Tasks,
 ) -> Result<(Routes, LocalReads), Fault> {
     let member = || parts.member.clone();
@@ -120,12 +121,15 @@ pub(super) fn start(
         plugins: plugins.clone(),
         configs: configs.clone(),
     });
-    let changes = ChangeApi {
+    let changes = Arc::new(ChangeApi {
         member: member(),
         revisions,
         artifacts: parts.artifacts.clone(),
         steps: steps.clone(),
-    };
+    });
+    if !ends_with_command {
+        tasks.spawn_cancellable(changes.clone().undo_breakdowns().map(Ok));
+    }
     tasks.spawn_cancellable(orchestrator::run(steps, wait_reasons).map(Ok));
 
     // Anonymous callers can reach these services, so they accept only small messages.
@@ -135,7 +139,8 @@ pub(super) fn start(
         AuthServiceServer::new(credentials).max_decoding_message_size(MAX_ANONYMOUS_MESSAGE);
     let health = health.max_decoding_message_size(MAX_ANONYMOUS_MESSAGE);
 
-    let changes = ChangeServiceServer::new(changes).max_decoding_message_size(MAX_REQUEST_BYTES);
+    let changes =
+        ChangeServiceServer::from_arc(changes).max_decoding_message_size(MAX_REQUEST_BYTES);
     let configs =
         ConfigServiceServer::from_arc(configs).max_decoding_message_size(MAX_REQUEST_BYTES);
     let artifacts =

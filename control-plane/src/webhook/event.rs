@@ -1,6 +1,7 @@
 //! The JSON that the webhook gets.
 
-use kctl_protocol::proto::v1::OperationView;
+use kctl_protocol::proto::v1::{ChangeView, OperationView};
+use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_protocol::time::Timestamp;
 use serde::Serialize;
 
@@ -16,7 +17,10 @@ pub(super) struct Event {
     event: &'static str,
     /// A summary for chats, escaped as Slack requires.
     text: String,
-    operation: OperationView,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    operation: Option<OperationView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    change: Option<ChangeView>,
 }
 
 impl Event {
@@ -53,6 +57,19 @@ impl Event {
         )
     }
 
+    pub(super) fn undone(undo: &ChangeView) -> Self {
+        let details = SuggestedCommand::new("history")
+            .arg(undo.id)
+            .group(&undo.group);
+        Self {
+            id: format!("{}/{}/undone", undo.group, undo.undoes),
+            event: "change.undone",
+            text: escape(&format!("{}\n{details}", undo.describe_automatic_undo())),
+            operation: None,
+            change: Some(undo.clone()),
+        }
+    }
+
     fn new(id: String, event: &'static str, summary: &str, operation: &OperationView) -> Self {
         let OperationView {
             kind,
@@ -66,11 +83,6 @@ impl Event {
             plugins.join(", "),
             operation.label().suggest("status")
         );
-        // Otherwise a plugin's error message could mention a whole channel or hide a link.
-        let text = text
-            .replace('&', "&amp;")
-            .replace('<', "&lt;")
-            .replace('>', "&gt;");
 
         // Keep the event small in a large cluster. The steps list every node, so they are left out.
         let mut operation = OperationView {
@@ -85,10 +97,18 @@ impl Event {
         Self {
             id,
             event,
-            text,
-            operation,
+            text: escape(&text),
+            operation: Some(operation),
+            change: None,
         }
     }
+}
+
+/// Otherwise a plugin's error message could mention a whole channel or hide a link.
+fn escape(text: &str) -> String {
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
 }
 
 /// A line with a code and its message, which is truncated if it is long.

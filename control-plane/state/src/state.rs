@@ -324,7 +324,7 @@ fn run_handler(
             group,
             revisions,
             reason: _,
-        } => configs::denials::accept(state, &group, &revisions),
+        } => format_migration::replay::accept_denials(state, group, &revisions),
         Command::RecordHealed {
             group,
             node,

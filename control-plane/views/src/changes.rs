@@ -26,6 +26,8 @@ use crate::{ViewSources, text_or_empty};
 
 /// The status has this many of each group's newest changes.
 const CHANGES_IN_STATUS: u32 = 5;
+/// The status names an automatic undo for a day.
+const UNDO_NOTICE_MS: u64 = 86_400_000;
 
 impl ViewSources<'_> {
     /// The selected changes of a group, newest first.
@@ -81,6 +83,7 @@ impl ViewSources<'_> {
                     change.number + CHANGES_IN_STATUS > newest.number
                         || progress::is_running(self.state, group, change)
                         || is_incomplete(self.state, group, change, &undo_planner.effects)
+                        || self.is_unanswered(group, change)
                 });
                 for view in latest {
                     // A view has the time of the wall clock, which may have stepped back since.
@@ -169,7 +172,19 @@ impl ViewSources<'_> {
             // The empty list of plugins asks about the whole change.
             undoable: undo_planner.is_certain(change, &[]),
             incomplete: is_incomplete(self.state, group, change, &undo_planner.effects),
+            unanswered: self.is_unanswered(group, change),
         }
+    }
+
+    /// Whether kctl has begun this undo by itself, and its people may not know that yet.
+    fn is_unanswered(&self, group: &Group, change: &ChangeRecord) -> bool {
+        let mut later = group
+            .changes
+            .iter()
+            .filter(|later| later.number > change.number);
+        change.is_automatic_undo()
+            && self.now.since(change.at) < UNDO_NOTICE_MS
+            && !later.any(|later| !later.list_plugins().is_disjoint(&change.list_plugins()))
     }
 
     fn change_step_view(

@@ -137,7 +137,6 @@ fn revision_view(
             .map(|waiting| sources.waiting_on(&waiting)),
         watching: revision.is_watched() || is_going_back,
         // `history_view` sets them.
-        denials: None,
         checked: outcome.checked,
         traffic_notes: outcome.traffic_notes.as_deref().map(Into::into),
         worse: outcome.is_worse,
@@ -216,19 +215,11 @@ pub fn history_view(
         .ok_or_else(|| unknown_group(group))?;
     let configs = &record.configs;
 
-    let mut revisions: Vec<_> = configs
+    let revisions = configs
         .revisions
         .iter()
         .map(|revision| revision_view(sources, (group, record), revision))
         .collect();
-    // The revisions that deny requests which used to succeed.
-    let denials = sources.denials(group);
-    for view in &mut revisions {
-        view.denials = denials
-            .iter()
-            .find(|open| open.revision == view.number)
-            .cloned();
-    }
 
     let mut history = v1::ConfigHistoryResponse {
         revisions,

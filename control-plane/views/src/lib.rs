@@ -14,7 +14,6 @@ mod changes;
 pub mod clocks;
 pub mod configs;
 mod data_planes;
-mod denials;
 mod errors;
 mod failed_starts;
 pub mod forecast;

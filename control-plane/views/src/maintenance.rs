@@ -226,12 +226,6 @@ impl ViewSources<'_> {
             configs: configs.newest().map_or(0, |revision| revision.count),
             config_drift: if configs.heal { "heal" } else { "report" }.into(),
             max_watch_ms: group.max_watch_ms,
-            config_denials: if configs.undoes_denials {
-                "undo".into()
-            } else {
-                "report".into()
-            },
-            denials: self.denials(name),
             own_config: configs.in_files,
             signers: group.signers.iter().cloned().collect(),
             failed_starts: failed_starts(self, name),

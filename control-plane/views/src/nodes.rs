@@ -10,6 +10,7 @@ use kctl_protocol::proto::v1;
 use kctl_protocol::spec::{Failure, FoundPlugin, PluginStatus, StepWord};
 use kctl_rollout::clones;
 use kctl_rollout::fleet::{AgentReport, LOST_MS, Liveness, RejectedAgent};
+use kctl_rollout::migrations::is_teardown_deferred;
 use kctl_state::desired::node_spec;
 
 use crate::{Fixes, ViewSources, blind_spots, errors, maintenance, text_or_empty};
@@ -114,8 +115,12 @@ impl ViewSources<'_> {
         // What the agent cannot see of Kong's requests.
         view.blind_spots = blind_spots::list_views(status);
 
-        let conditions = status.conditions.iter().cloned();
-        view.conditions.extend(conditions.map(v1::Condition::from));
+        let conditions = status.conditions.iter().filter(|condition| {
+            condition.code != Code::MIGRATIONS_UNFINISHED
+                || !is_teardown_deferred(self.state, self.fleet, id, self.now)
+        });
+        view.conditions
+            .extend(conditions.cloned().map(v1::Condition::from));
         for disk in &status.disks {
             view.disks.push(disk.to_view());
         }

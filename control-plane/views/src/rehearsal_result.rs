@@ -1,10 +1,10 @@
 //! Reads the result of a rehearsal from an agent's answer, and words it for clients.
 
 use kctl_kong_config::exchange::ConfigAnswer;
-use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::v1;
 use kctl_protocol::rehearsal::RehearsalReport;
+use kctl_protocol::rehearsal_text::describe_failure;
 
 #[derive(Clone, Debug)]
 pub struct RehearsalResult {
@@ -33,12 +33,10 @@ impl RehearsalResult {
     /// The problem that stops the change. It has the first finding, because the history
     /// shows nothing else of the report.
     pub fn find_problem(&self) -> Option<v1::ConfigProblem> {
-        let first = self.report.failures().next()?;
+        let failure = describe_failure("the change", &self.report)?;
         Some(v1::ConfigProblem {
-            code: Code::REHEARSAL_FAILED.to_string(),
-            message: format!(
-                "the change failed its rehearsal: {first}. To make it anyway, add --accept rehearsal"
-            ),
+            code: failure.code.to_string(),
+            message: failure.message,
             ..v1::ConfigProblem::default()
         })
     }

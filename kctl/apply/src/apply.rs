@@ -19,7 +19,7 @@ mod with_install;
 use std::collections::BTreeMap;
 
 use kctl_client::global_flags::OutputFormat;
-use kctl_client::options::FlowArgs;
+use kctl_client::options::{FlowArgs, name_accepted};
 use kctl_client::progress::interrupt::until_ctrl_c;
 use kctl_client::progress::{show_plan, show_warnings};
 use kctl_client::query::group_plugins;
@@ -35,7 +35,7 @@ use kctl_protocol::proto::v1::{ChangeStepRequest, RolloutPolicy};
 use kctl_protocol::suggestion::SuggestedCommand;
 
 use crate::args::ApplyArgs;
-use crate::change::{confirm, ensure_can_ask};
+use crate::change::{confirm, ensure_can_ask, may_go_on};
 use crate::files::MergedDeckFiles;
 use crate::plan::rehearsal::skip_new_code;
 use crate::plan::releases::Timing;
@@ -231,7 +231,7 @@ fn warn_of_unused_rollout_options(changes: &PluginChanges, args: &ApplyArgs) {
     let configs_policy = RolloutPolicy {
         no_traffic_check: watch.no_traffic_check,
         max_watch_ms: watch.limit.max_watch_ms,
-        accept: configs::list_accepted(&args.plugins.rollout),
+        accept: name_accepted(&args.plugins.rollout.accept),
         ..RolloutPolicy::default()
     };
     let has_rollout_options = changes.options.request.policy != Some(configs_policy);
@@ -258,11 +258,11 @@ async fn execute(
     if !flow.dry_run {
         ensure_can_finish(changes, &plan, flow)?;
     }
-    let steps = steps::list(files, changes, &plan, args);
+    let mut steps = steps::list(files, changes, &plan, args);
     if !steps.is_empty() {
         rehearse(results.ctx, changes, &mut plan, flow).await?;
     }
-    if flow.dry_run || plan.report.is_stopped_by_rehearsal() {
+    if flow.dry_run || !may_go_on(&plan.report, flow) {
         return results.show(plan.report);
     }
     if steps.is_empty() {
@@ -270,7 +270,7 @@ async fn execute(
         // An interrupted run may have done everything but upload a schema to Konnect.
         return konnect.run_around(Box::pin(async { Ok(()) })).await;
     }
-    confirm(&plan.report, flow)?;
+    steps::accept(&mut steps, &confirm(&mut plan.report, flow)?);
     // With --yes, `confirm` prints nothing. People should still see the plan.
     show_plan(flow.progress, plan.report.list_briefly());
     results.report = Some(plan.report);
@@ -308,8 +308,8 @@ async fn run_by_leader(
     outcome
 }
 
-/// Adds the rehearsal of the whole change to the plan, if a person reads the plan, or if both
-/// plugins and configurations change. The leader rehearses a write of configurations too, but that
+/// Adds the rehearsal of the whole change to the plan, if a person reads the plan, or if plugins
+/// change. The leader rehearses a write of configurations too, but that
 /// can stop the change in time only if no plugin changes before it.
 async fn rehearse(
     ctx: &CommandContext,
@@ -326,8 +326,7 @@ async fn rehearse(
     if will_ask {
         ensure_can_ask()?;
     }
-    let can_stop_change = !changes.is_empty() && plan.edits_configs(changes);
-    if will_ask || flow.dry_run || can_stop_change {
+    if will_ask || flow.dry_run || !changes.is_empty() {
         let whole = plan.rehearse(ctx, changes).await;
         plan.report.add_rehearsal(whole);
     }

@@ -9,8 +9,11 @@ use kctl_client::{CommandContext, CommandOutcome, confirmation};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{
-    ApplyConfigsRequest, ConfigComparison, ConfigsAccepted, ConfigsRequest,
+    ApplyConfigsRequest, ConfigComparison, ConfigsAccepted, ConfigsRequest, RehearsalView,
 };
+use kctl_protocol::rehearsal::Severity;
+use kctl_protocol::rehearsal_text::list_confirmed_effects;
+use kctl_protocol::report::{Mark, ReportLine};
 
 use crate::files::MergedDeckFiles;
 use crate::follow;
@@ -45,7 +48,7 @@ pub async fn confirm_and_apply(
 /// a plan. If Kong's differs by now, nothing is applied.
 pub(crate) async fn confirm_and_start(
     ctx: &CommandContext,
-    apply: ApplyConfigsRequest,
+    mut apply: ApplyConfigsRequest,
     files: Option<&MergedDeckFiles>,
     flow: &FlowArgs,
 ) -> CommandOutcome<DiffOutput> {
@@ -64,13 +67,13 @@ pub(crate) async fn confirm_and_start(
         if is_planned && apply.fingerprint != comparison.fingerprint {
             return Err(outdated("Kong or its configurations").into());
         }
-        let report = DiffOutput::new(comparison, files);
+        let mut report = DiffOutput::new(comparison, files);
         report.show_warnings(flow.progress);
-        if flow.dry_run || !report.problems.is_empty() {
+        if flow.dry_run || !may_go_on(&report, flow) {
             return Ok(report);
         }
         if !report.changes.is_empty() {
-            confirm(&report, flow)?;
+            apply.accept.extend(confirm(&mut report, flow)?);
         }
         report.fingerprint
     } else {
@@ -100,14 +103,49 @@ pub(crate) async fn confirm_and_start(
     })
 }
 
-/// Shows the differences and asks for confirmation.
-pub fn confirm(report: &DiffOutput, flow: &FlowArgs) -> CommandOutcome {
+/// Whether the report has no problem, or only effects that the user may accept when asked.
+pub(crate) fn may_go_on(report: &DiffOutput, flow: &FlowArgs) -> bool {
+    let is_acceptable = report.is_stopped_by_rehearsal()
+        && report
+            .rehearsal
+            .as_ref()
+            .and_then(list_confirmed_effects)
+            .is_some();
+    report.problems.is_empty() || (is_acceptable && !flow.yes)
+}
+
+/// Shows the differences and asks for confirmation. Returns the values of `--accept` for the
+/// effects that the user has seen and confirmed.
+pub(crate) fn confirm(report: &mut DiffOutput, flow: &FlowArgs) -> CommandOutcome<Vec<String>> {
     if flow.yes {
-        return Ok(());
+        return Ok(Vec::new());
     }
     ensure_can_ask()?;
     show_new_lines(report.to_question());
-    confirmation::require_typed_word("yes")
+    let effects = confirm_effects(report.rehearsal.as_ref(), "yes")?;
+    report.problems.clear();
+    Ok(effects)
+}
+
+/// Asks the user to type `word`, which accepts the effects that the `rehearsal` has shown.
+pub fn confirm_effects(
+    rehearsal: Option<&RehearsalView>,
+    word: &str,
+) -> CommandOutcome<Vec<String>> {
+    let effects = rehearsal
+        .and_then(list_confirmed_effects)
+        .unwrap_or_default();
+    let effects = Vec::from_iter(effects.into_iter().map(str::to_owned));
+    let mut differences = rehearsal.iter().flat_map(|own| &own.differences);
+    if differences.any(|difference| difference.severity == Severity::Failure) {
+        let text = format!(
+            "the lines with ✖ harm clients; to continue accepts that, as --accept {} does",
+            effects.join(",")
+        );
+        show_new_lines(vec![ReportLine::new(Mark::Warning, text)].into());
+    }
+    confirmation::require_typed_word(word)?;
+    Ok(effects)
 }
 
 pub fn ensure_can_ask() -> CommandOutcome {

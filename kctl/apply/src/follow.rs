@@ -192,10 +192,12 @@ fn describe_harm(harm: &ErrorView, change: &ChangeView) -> Report {
 }
 
 /// The option with which kctl keeps a revision that it has undone with this code.
-pub fn name_option_to_keep(code: &str) -> &'static str {
-    if Code::parse(code) == Code::CONFIG_DENIES {
-        "--accept 4xx"
-    } else {
-        "--no-traffic-check"
+fn name_option_to_keep(code: &str) -> &'static str {
+    match Code::parse(code) {
+        Code::ERRORS_ROSE => "--accept 5xx",
+        Code::REJECTIONS_ROSE => "--accept 4xx",
+        Code::DENIALS_VANISHED => "--accept open",
+        Code::REQUESTS_SLOW => "--accept slower",
+        _ => "--no-traffic-check",
     }
 }

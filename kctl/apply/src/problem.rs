@@ -9,9 +9,6 @@ use serde::Serialize;
 
 pub(crate) const NEW_PLAN: &str = "make a new plan: kctl diff -f FILE --plan-out PLAN";
 
-pub(crate) const PASS_REHEARSAL: &str =
-    "correct the change; to make it anyway, add --accept rehearsal";
-
 /// The line that follows a list of problems.
 pub const UNCHANGED: &str = "nothing was changed\n";
 

@@ -27,7 +27,7 @@ use crate::environment::EnvValues;
 use crate::files::MergedDeckFiles;
 use crate::inline_json::inline_json;
 use crate::plugin_diff::{Install, Removal};
-use crate::problem::{PASS_REHEARSAL, ProblemOutput, UNCHANGED, explain_quoting};
+use crate::problem::{ProblemOutput, UNCHANGED, explain_quoting};
 
 #[derive(Debug, Default, Serialize)]
 pub struct DiffOutput {
@@ -234,8 +234,6 @@ impl ProblemOutput {
         }
         let hint = if awaits_deck {
             "The files define it, but kctl writes only plugins: run decK first.".to_owned()
-        } else if code == Code::REHEARSAL_FAILED {
-            PASS_REHEARSAL.to_owned()
         } else if code == Code::CONFIG_FIELD_TYPE && files.is_none() {
             explain_quoting(&place.path)
         } else {

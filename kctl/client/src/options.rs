@@ -107,7 +107,7 @@ pub struct RolloutArgs {
     pub preflight: Option<PreflightArg>,
     #[command(flatten)]
     pub watch: WatchArgs,
-    /// Do not stop for these intended effects of the release.
+    /// Do not stop for these intended effects.
     #[arg(long, value_enum, value_name = "EFFECT", value_delimiter = ',')]
     pub accept: Vec<AcceptArg>,
     #[command(flatten)]
@@ -164,6 +164,9 @@ pub enum AcceptArg {
     /// More requests are denied.
     #[value(name = "4xx")]
     Rejections,
+    /// A plugin or an upstream answers with 5xx. Uncaught errors still stop the change.
+    #[value(name = "5xx")]
+    ServerErrors,
     /// Requests take longer.
     Slower,
     /// Requests that were denied (401, 403) now pass, in a rehearsal or on a route's live traffic.
@@ -172,6 +175,12 @@ pub enum AcceptArg {
     Rehearsal,
     /// A rescue has taken the same release or value back.
     Harm,
+}
+
+/// The values of `--accept` as the API takes them.
+pub fn name_accepted(effects: &[AcceptArg]) -> Vec<String> {
+    let effects = effects.iter();
+    effects.map(|effect| value_name(Some(*effect))).collect()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

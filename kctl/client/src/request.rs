@@ -4,7 +4,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{Probe, RolloutPolicy, Target};
 use kctl_protocol::time::millis;
 
-use crate::options::{RolloutArgs, TargetArgs, value_name};
+use crate::options::{RolloutArgs, TargetArgs, name_accepted, value_name};
 use crate::{CliError, CommandOutcome};
 
 /// The target nodes and the group. A change without a target is an error, so that nothing changes
@@ -50,11 +50,7 @@ pub fn build_policy(args: &RolloutArgs) -> RolloutPolicy {
     RolloutPolicy {
         no_traffic_check: args.watch.no_traffic_check,
         max_watch_ms: args.watch.limit.max_watch_ms,
-        accept: args
-            .accept
-            .iter()
-            .map(|effect| value_name(Some(*effect)))
-            .collect(),
+        accept: name_accepted(&args.accept),
         probes: args.probes.probe.iter().map(probe).collect(),
         canary: args.canary.clone().unwrap_or_default(),
         waves: args.waves.clone(),

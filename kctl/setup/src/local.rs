@@ -84,7 +84,7 @@ pub async fn run(
         if request.effect == CommandEffect::Changes {
             settle::report_repairs(&client, started_at).await?;
         }
-        settle::wait_for_migrations(&gateway).await;
+        settle::wait_for_migrations(&client, &gateway).await;
         settle::wait_for_old_servers(&gateway, request.effect).await;
         outcome
     };

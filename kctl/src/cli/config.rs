@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use kctl_apply::args::{ConfigGroupArgs, FilePluginsArgs, FilesArgs};
 use kctl_client::names::{NameKind, TakesName as _};
-use kctl_client::options::{FlowArgs, ImmediateArgs, WatchArgs};
+use kctl_client::options::{AcceptArg, FlowArgs, WatchArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
@@ -25,38 +25,22 @@ pub enum ConfigCommand {
     ///
     /// Secret values are masked. `apply` leaves masked values as they are in Kong.
     Export(ConfigExportArgs),
-    /// Accept that configurations deny requests that used to succeed.
-    ///
-    /// It ends the problem CONFIG_DENIES for all changes of the group that have it now. Nothing
-    /// changes in Kong.
-    Accept(ConfigAcceptArgs),
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct ConfigWatchArgs {
     #[command(flatten)]
     pub check: WatchArgs,
-    /// Make the change in spite of these effects.
-    ///
-    /// `4xx`: it is meant to deny requests that succeed now; report no problem, and do not undo it.
-    /// `rehearsal`: the findings of the rehearsal stop nothing. All checks on traffic stay on.
+    /// Do not stop for these intended effects.
     #[arg(
         long,
+        value_enum,
         value_name = "EFFECT",
-        value_parser = ["4xx", "rehearsal"],
         value_delimiter = ',',
         conflicts_with = "no_traffic_check",
         help_heading = "Rollout"
     )]
-    pub accept: Vec<String>,
-}
-
-#[derive(Clone, Debug, Args)]
-pub struct ConfigAcceptArgs {
-    #[command(flatten)]
-    pub group: ConfigGroupArgs,
-    #[command(flatten)]
-    pub change: ImmediateArgs,
+    pub accept: Vec<AcceptArg>,
 }
 
 /// What a plugin applies to. None: every request.

@@ -35,14 +35,6 @@ pub enum ConfigDrift {
     Heal,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum ConfigDenials {
-    /// Show a problem in `kctl status` until the change is undone or accepted.
-    Report,
-    /// Undo the change, unless it has `--accept 4xx`.
-    Undo,
-}
-
 fn parse_secret_fields(text: &str) -> Result<SecretFields, String> {
     let (plugin, paths) = text.split_once('=').ok_or("expected PLUGIN=FIELD,FIELD")?;
     let paths = paths
@@ -105,9 +97,6 @@ pub struct SetGroupArgs {
     /// What to do when others change plugin configurations that kctl manages.
     #[arg(long, value_enum, value_name = "ACTION", group = "what")]
     pub config_drift: Option<ConfigDrift>,
-    /// What to do when a change of configurations turns a route's successes into 4xx.
-    #[arg(long, value_enum, value_name = "ACTION", group = "what")]
-    pub config_denials: Option<ConfigDenials>,
     /// Limit each wait for traffic, from 0s to 10m, unless a change has its own --max-watch.
     #[arg(
         long = "max-watch",

@@ -1,7 +1,6 @@
 //! `kctl config …`: manages plugin configurations, the plugin entities in Kong.
 
 mod caveats;
-mod denials;
 mod edit;
 mod show;
 
@@ -17,6 +16,5 @@ pub(crate) async fn run(ctx: &CommandContext, command: ConfigCommand) -> Command
         ConfigCommand::Set(args) => edit::set(ctx, args).await,
         ConfigCommand::Delete(args) => edit::delete(ctx, args).await,
         ConfigCommand::Adopt(args) => edit::adopt(ctx, args).await,
-        ConfigCommand::Accept(args) => denials::accept(ctx, args).await,
     }
 }

@@ -10,7 +10,7 @@ use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::node_state::HoldChange;
 use kctl_protocol::proto::v1::{GroupView, ListGroupsRequest, SetGroupRequest};
 
-use crate::cli::{ConfigDenials, GroupArgs, GroupCommand};
+use crate::cli::{GroupArgs, GroupCommand};
 
 pub(crate) async fn run(ctx: &CommandContext, command: GroupCommand) -> CommandOutcome {
     let hold = |args: GroupArgs, hold: HoldChange| SetGroupRequest {
@@ -34,7 +34,6 @@ pub(crate) async fn run(ctx: &CommandContext, command: GroupCommand) -> CommandO
                 shares_database: read_flag_pair(args.shared_database, args.no_shared_database),
                 own_config: read_flag_pair(args.own_config, args.no_own_config),
                 config_drift: value_name(args.config_drift),
-                config_denials: value_name(args.config_denials),
                 max_watch_ms: args.max_watch_ms,
                 default_max_watch: args.default_max_watch,
                 secret_fields: args.secret_fields,
@@ -119,13 +118,10 @@ fn describe_nodes(group: &GroupView) -> String {
 }
 
 fn describe_configs(group: &GroupView) -> String {
-    let mut configs: String = match group.configs {
+    let configs: String = match group.configs {
         0 => "0".into(),
         count => format!("{count}, drift: {}", group.config_drift),
     };
-    if group.config_denials == value_name(Some(ConfigDenials::Undo)) {
-        configs += ", denials: undo";
-    }
     // With `--own-config`, kctl edits the declarative files of nodes without a database.
     if group.own_config {
         format!("{configs}, in files")

@@ -5,7 +5,6 @@ mod text;
 use kctl_client::client::ClusterApi;
 use kctl_client::output::adapt_suggestions;
 use kctl_client::{CliError, CommandContext, CommandOutcome};
-use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{StatusRequest, StatusView};
 
 pub(crate) async fn run(ctx: &CommandContext, watch: bool) -> CommandOutcome {
@@ -38,10 +37,6 @@ fn print(ctx: &CommandContext, view: &StatusView) -> CommandOutcome {
     // here for JSON as well.
     for item in &mut view.attention {
         item.fix = adapt_suggestions(&item.fix);
-        // Only this message is adapted. Others may quote a plugin's text, which must not change.
-        if item.code == Code::CONFIG_DENIES {
-            item.message = adapt_suggestions(&item.message);
-        }
     }
     // The embedded member of `--local` is of no interest to the user.
     if ctx.client.is_local {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kctl_protocol::fault::Fault;
-use kctl_protocol::rehearsal::IntendedEffects;
+use kctl_protocol::intent::IntendedEffects;
 use kctl_rehearsal::explore;
 use kctl_rehearsal::outputs::{Channel, PluginOutput};
 use kctl_rehearsal::plan::{PlannedRequest, RehearsalPlan};

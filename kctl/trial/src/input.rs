@@ -15,7 +15,8 @@ use kctl_kong_config::patch::{assign, parse_value};
 use kctl_lint::KongTarget;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
-use kctl_protocol::rehearsal::{IntendedEffects, RehearsalTask};
+use kctl_protocol::intent::IntendedEffects;
+use kctl_protocol::rehearsal::RehearsalTask;
 use kctl_source::{FetchRequest, SourceOptions, SourceReference};
 use serde_json::Value;
 
@@ -108,6 +109,8 @@ impl TrialInput {
                     rejections: args.accept.contains(&AcceptArg::Rejections),
                     slower: args.accept.contains(&AcceptArg::Slower),
                     findings: args.accept.contains(&AcceptArg::Rehearsal),
+                    server_errors: args.accept.contains(&AcceptArg::ServerErrors),
+                    limits: false,
                 },
             },
             confinement: if args.network {

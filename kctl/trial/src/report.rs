@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::rehearsal::{Difference, IntendedEffects, RehearsalReport, Severity};
+use kctl_protocol::intent::IntendedEffects;
+use kctl_protocol::rehearsal::{Difference, RehearsalReport, Severity};
 use kctl_rehearsal::plan::{PlannedRequest, RehearsalPlan};
 use kctl_rehearsal::run::{Call, EarlyEnd, Run};
 use serde::Serialize;

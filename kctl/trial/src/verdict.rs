@@ -6,7 +6,8 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::rehearsal::{Difference, DifferenceKind, IntendedEffects, RehearsalReport};
+use kctl_protocol::intent::IntendedEffects;
+use kctl_protocol::rehearsal::{Difference, DifferenceKind, RehearsalReport};
 use kctl_protocol::rehearsal_text::accepting_word;
 use kctl_rehearsal::plan::{PlannedRequest, RequestOrigin};
 use kctl_rehearsal::run::{Call, ClientResponse, Exchange, MissingPart, PluginPhase};
@@ -70,7 +71,9 @@ pub fn check_answer(
         Some(Fault::new(code, format!("{} {what}", request.head)).hint(FIX_HINT))
     };
     let problem = match exchange.answer {
-        ClientResponse::Response { status, .. } => check_status(request, status, intended),
+        ClientResponse::Response { status, .. } => {
+            check_status(request, status, exchange.location(), intended)
+        }
         // The author has accepted a slow plugin, which includes a timeout.
         ClientResponse::TimedOut if intended.slower => None,
         ClientResponse::TimedOut => fault(Code::NO_ANSWER, "got no answer in time"),
@@ -93,16 +96,21 @@ fn is_accepted_rejection(request: &PlannedRequest, status: u16, intended: Intend
     !has_expected_status && intended.rejections && (400..500).contains(&status)
 }
 
-fn check_status(request: &PlannedRequest, status: u16, intended: IntendedEffects) -> Option<Fault> {
+fn check_status(
+    request: &PlannedRequest,
+    status: u16,
+    location: &str,
+    intended: IntendedEffects,
+) -> Option<Fault> {
     let head = &request.head;
     let message = match request.origin {
         RequestOrigin::Probe if is_accepted_rejection(request, status, intended) => return None,
-        RequestOrigin::Probe => match head.check(status) {
+        RequestOrigin::Probe => match head.check(status, location) {
             Ok(_) => return None,
             Err(message) => message,
         },
         // Generated requests lack the plugin's own credentials, so it may well deny them.
-        RequestOrigin::Generated(_) if status < 500 => return None,
+        RequestOrigin::Generated(_) if status < 500 || intended.server_errors => return None,
         RequestOrigin::Generated(_) => format!("{head} got status {status}"),
     };
     Some(Fault::new(Code::STATUS_UNEXPECTED, message).hint(format!(

@@ -7,13 +7,13 @@
 //! | Look for new errors outside of requests | `background` |
 //! | Compare each request | `requests`, `rounds`, `messages`, `outputs`, `gaps` |
 //! | Find whether fake services or missing data may be the cause | `evidence`, `history`, `blame` |
-//! | Decide whether the difference stops the upgrade | `severity` |
+//! | Decide whether the difference is harm | `severity` |
 //! | Compare the order in which Kong calls the plugins | `order` |
 //! | Count the changed lines that ran | `lines` |
 //! | Condense the findings | `causes`, `report` |
 //!
-//! `configs` takes the same steps for a change of configurations, with a milder rule. The two
-//! "releases" are then the gateway before and after it. `single_run` lists the errors of one run.
+//! `configs` takes the same steps for a change of configurations. The two "releases" are then the
+//! gateway before and after it. `single_run` lists the errors of one run.
 //!
 //! One run of each release cannot tell a difference from chance. So the caller adds runs if there
 //! are [`RehearsalVerdict::suspects`], and compares again.
@@ -45,8 +45,9 @@ mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_protocol::intent::IntendedEffects;
 use kctl_protocol::name::PluginName;
-use kctl_protocol::rehearsal::{IntendedEffects, RehearsalReport, RehearsalTask};
+use kctl_protocol::rehearsal::{RehearsalReport, RehearsalTask};
 
 pub use self::configs::{ChangeVerdict, compare_change, report_unrun_change};
 use self::findings::Findings;
@@ -92,11 +93,28 @@ pub fn compare(
         if let Some((former, new)) = former.first().zip(new.first()) {
             report.changed_lines = lines::measure(former, new, plugin.as_str());
         }
-        report.none_passed = has_none_passed(plan, &[plugin], former, new);
-        report.is_cut_short = is_cut_short(former, new);
+        // Code that did not run may send other requests.
+        let mut lines = report.changed_lines.iter();
+        report.spares_upstreams &= lines.any(|lines| lines.ran == lines.total);
+        add_limits(&mut report, plan, &[plugin], former, new);
         verdict.reports.insert(plugin.clone(), report);
     }
     verdict
+}
+
+/// Notes what keeps the report on these `plugins` from being complete.
+fn add_limits(
+    report: &mut RehearsalReport,
+    plan: &RehearsalPlan,
+    plugins: &[&PluginName],
+    former: &[Run],
+    new: &[Run],
+) {
+    report.none_passed = has_none_passed(plan, plugins, former, new);
+    let mut runs = former.iter().chain(new);
+    report.is_cut_short = runs.any(|run| run.early_end == Some(EarlyEnd::TimeLimit));
+    let has_tested_all = report.rehearsed >= report.configurations.max(1);
+    report.spares_upstreams &= has_tested_all && !report.none_passed && !report.is_cut_short;
 }
 
 /// Whether requests for the plugins were sent, and both sides denied or failed them all. `OPTIONS`
@@ -124,11 +142,6 @@ fn has_passed(exchange: &Exchange) -> bool {
         Some(_) => exchange.status().is_some_and(|status| status < 300),
         None => exchange.route_id.is_some(),
     }
-}
-
-fn is_cut_short(former: &[Run], new: &[Run]) -> bool {
-    let mut runs = former.iter().chain(new);
-    runs.any(|run| run.early_end == Some(EarlyEnd::TimeLimit))
 }
 
 /// Compares each run of the new release with the first run of the former one.

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use kctl_protocol::intent::Effect;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::probe::Probe;
 use kctl_protocol::rehearsal::RehearsalGap;
@@ -132,6 +133,9 @@ pub struct PlannedRoute {
     pub plugins: BTreeSet<String>,
     /// The plugins that apply only after the change.
     pub added: BTreeSet<String>,
+    /// The effects that the change asks for on this route, each with the plugin whose denials begin
+    /// or end.
+    pub asked: BTreeSet<(String, Effect)>,
     /// The plugins that the document leaves out, although other plugins could read their results.
     /// Each has its priority, if kctl knows it.
     pub left_out: BTreeMap<String, Option<i64>>,

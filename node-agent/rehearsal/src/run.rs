@@ -308,6 +308,15 @@ impl Exchange {
         (self.status() == Some(500)).then_some(consumer)
     }
 
+    /// The header `location` of the client's response; empty without one.
+    pub fn location(&self) -> &str {
+        let ClientResponse::Response { message, .. } = &self.answer else {
+            return "";
+        };
+        let location = message.headers.iter().find(|(name, _)| name == "location");
+        location.map_or("", |(_, value)| value)
+    }
+
     /// The plugin that answered in place of the upstream.
     pub fn answered_by(&self) -> Option<&str> {
         let call = self.calls.iter().find(|call| call.has_answered)?;

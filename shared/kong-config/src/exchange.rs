@@ -13,6 +13,7 @@
 //! configurations.
 
 mod answer;
+mod asked;
 mod declared;
 mod forecast;
 mod json;
@@ -41,6 +42,7 @@ use crate::schema::Schema;
 use crate::scope::{Scope, ScopeObjects};
 use crate::secret::{MASK, Secrets, contains_mask};
 
+pub use asked::AskedEffects;
 pub use declared::DeclaredConfigs;
 pub use forecast::{Assumptions, Forecast, InheritedConfig};
 pub use json::Json;
@@ -159,6 +161,9 @@ pub struct ConfigRequest {
     pub entries: Vec<ConfigEntry>,
     /// Ids of entries to drop.
     pub delete: BTreeSet<String>,
+    /// `delete` lists what a prune has found, and not what the user has named.
+    #[serde(default)]
+    pub deletes_pruned: bool,
     /// Drop all other stored entries that have all these tags.
     pub prune: Option<BTreeSet<String>>,
     /// Take over entities that kctl does not manage.
@@ -329,6 +334,8 @@ pub struct ConfigAnswer {
     /// messages name it.
     #[serde(default)]
     pub subjects: Vec<String>,
+    #[serde(default)]
+    pub asked: AskedEffects,
 }
 
 /// One configuration, in Kong or only stored.

@@ -36,7 +36,9 @@ pub use presentation::{
     attention, blind_spots, evidence, operation_label, operation_log, plural, preview, reach,
     rehearsal_text, report, route_table, size, spelling, suggestion, text, word,
 };
-pub use spec::{configs, method, nginx, probe, rehearsal, routes, statistics, timeline, traffic};
+pub use spec::{
+    configs, intent, method, nginx, probe, rehearsal, routes, statistics, timeline, traffic,
+};
 pub use wire::{
     change, codec, convert, format, member_state, node_state, open_enum, operation, proto,
     saved_entities, traffic_notes,

@@ -10,6 +10,7 @@
 //! - [`configs`]: work on the plugin configurations that kctl manages.
 //! - [`probe`], [`traffic`], [`timeline`]: test requests, and measurements of real traffic.
 //! - [`routes`], [`statistics`]: the traffic of each route, and whether it has changed.
+//! - [`intent`]: which effects on clients stop a change.
 //! - [`rehearsal`]: the comparison of two releases before an upgrade.
 
 mod config_home;
@@ -17,6 +18,7 @@ pub mod configs;
 mod desired;
 mod disk;
 mod failure;
+pub mod intent;
 mod kong_facts;
 mod kong_role;
 pub mod method;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::sync::LazyLock;
 
-use kctl_protocol::rehearsal::IntendedEffects;
+use kctl_protocol::intent::IntendedEffects;
 use kctl_rehearsal::behaviour::format::{Behaviour, SavedKong};
 use kctl_rehearsal::behaviour::{BehaviourSecrets, Recording, compare, restore_plan};
 use kctl_rehearsal::outputs::Outputs;

@@ -240,6 +240,7 @@ fn add_member(sim: &mut Sim<'_>, id: u64, name: &str, root: &Path, latency: Dura
     sim.host(name, move || {
         let config = member_config(id, data_dir.clone());
         let ports = MemberPorts {
+            ends_with_command: false,
             network: Arc::new(SimulatedNetwork),
             disks: disks.clone(),
             snapshot_every: SNAPSHOT_EVERY,

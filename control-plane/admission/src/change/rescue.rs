@@ -9,7 +9,6 @@ use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_rollout::traffic::node_traffic::NodeTraffic;
 use kctl_rollout::traffic::{self, ongoing};
 use kctl_state::state::changes::effects::{ChangePart, PartEffect};
-use kctl_state::state::configs::ConfigRevision;
 use kctl_views::ViewSources;
 
 /// Whether clients are harmed in a way that may come from `effect`, which is what one operation or
@@ -19,18 +18,13 @@ fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &PartEffect
         state, fleet, now, ..
     } = sources;
     if let ChangePart::Configs(revision) = effect.part
-        && (revision.harm().is_some() || is_denying(sources, group, effect.plugin, revision))
+        && revision.harm().is_some()
     {
         return true;
     }
 
-    // Look for harm on single routes. Skip the requests that a revision denies: it may edit several
-    // plugins, and `is_denying` has already checked whether this plugin is the cause.
     let route_harms = traffic::later::routes::find_caused_by(state, fleet, group, now);
-    if route_harms
-        .iter()
-        .any(|harm| harm.part.is(effect.part) && harm.denying_revision().is_none())
-    {
+    if route_harms.iter().any(|harm| harm.part.is(effect.part)) {
         return true;
     }
 
@@ -113,16 +107,4 @@ fn is_blamed(sources: ViewSources<'_>, node: &NodeId, group: &GroupName, change:
     for_errors
         .chain(for_other_harm)
         .any(|undo| undo.group == group.as_str() && undo.id == change)
-}
-
-/// Whether the revision's configurations of `plugin` deny requests that used to succeed.
-fn is_denying(
-    sources: ViewSources<'_>,
-    group: &GroupName,
-    plugin: &str,
-    revision: &ConfigRevision,
-) -> bool {
-    sources.denials(group).iter().any(|denials| {
-        denials.revision == revision.number && denials.plugins.iter().any(|name| name == plugin)
-    })
 }

@@ -11,15 +11,16 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
+use kctl_protocol::spec::Purpose;
 use kctl_state::state::ClusterState;
 use kctl_state::state::changes::ChangeRecord;
 use kctl_state::state::changes::effects::{self, ChangePart};
-use kctl_state::state::operation::RequestKey;
+use kctl_state::state::operation::{RequestKey, TrafficCheck};
 use kctl_views::ViewSources;
 
 use super::update::ConfigUpdate;
 use super::{ensure_installed_everywhere, parse_change, parse_intended};
-use crate::max_watch;
+use crate::{choose_check, max_watch};
 
 /// Checks what needs no Kong: the plugins may not be installed yet. `earlier` are the requests of
 /// the steps before it.
@@ -44,7 +45,29 @@ pub fn parse_step(step: &v1::ConfigStepRequest) -> Result<exchange::ConfigReques
         )
         .hint("leave the step out")
     })?;
-    parse_change(configs)
+    // A step comes from files, which name no deletions.
+    Ok(exchange::ConfigRequest {
+        deletes_pruned: true,
+        ..parse_change(configs)?
+    })
+}
+
+/// Chooses how a step of `change` is checked. After a step that has ended harm to clients, no other
+/// may bring that harm back by its failure.
+pub fn choose_step_check(
+    state: &ClusterState,
+    change: &ChangeRecord,
+    step: &v1::ConfigStepRequest,
+) -> TrafficCheck {
+    let check = choose_check(step.no_traffic_check);
+    let mut operations = change
+        .operations()
+        .filter_map(|id| state.operations.get(id));
+    if operations.any(|operation| operation.policy.purpose == Purpose::Rescue) {
+        check.min(TrafficCheck::Report)
+    } else {
+        check
+    }
 }
 
 /// The update that makes the revision of step `index`.

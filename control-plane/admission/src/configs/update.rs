@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use kctl_kong_config::compare::EntityChange;
 use kctl_kong_config::edit::Conflict;
 use kctl_kong_config::message::non_empty;
 use kctl_kong_config::{exchange, variables};
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
+use kctl_protocol::intent::IntendedEffects;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
-use kctl_protocol::rehearsal::IntendedEffects;
+use kctl_protocol::rehearsal::RehearsalReport;
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_protocol::time::Timestamp;
 use kctl_rollout::route_watches::collect_scopes;
@@ -26,7 +26,7 @@ use super::compared::ComparedRequest;
 use super::{accepts_harm, ensure_not_busy, parse_change, parse_intended};
 use crate::change::parse_intent;
 use crate::policy::choose_check;
-use crate::revision::{NAMED_EDITS, record_edits, routes_of, separate_scopes};
+use crate::revision::{NAMED_EDITS, record_edits, routes_of};
 use crate::{max_watch, request};
 
 /// A validated request for a change.
@@ -176,7 +176,7 @@ impl ConfigUpdate {
     ) -> ConfigRevision {
         let set = &compared.answer.set;
         let comparison = &compared.answer.comparison;
-        let watch = build_watch(&self, &comparison.changes);
+        let watch = build_watch(&self, compared);
         // A revert equals a return to `undo_to` only if it takes the newest revision back.
         let undo_to = match self.reverts {
             Some(number) if number != compared.base => None,
@@ -243,18 +243,30 @@ impl ConfigUpdate {
 }
 
 /// Builds the watch of a revision: the check for harm to clients after the change.
-fn build_watch(update: &ConfigUpdate, changes: &[EntityChange]) -> RevisionWatch {
+fn build_watch(update: &ConfigUpdate, compared: &ComparedRequest) -> RevisionWatch {
+    let answer = &compared.answer;
+    let changes = &answer.comparison.changes;
+    let noticeable = || changes.iter().filter(|change| change.affects_requests());
+    let report = compared.rehearsal.as_ref().map(|result| &result.report);
     let mut watch = RevisionWatch {
         check: update.check,
         max_watch_ms: update.max_watch_ms,
         // A configuration that moves is a deletion and a creation, so both scopes are here.
         scopes: collect_scopes(changes.iter().map(routes_of)),
-        accepts_denials: update.intended.rejections,
+        intended: update.intended | report.map(RehearsalReport::intent).unwrap_or_default(),
+        spares_upstreams: noticeable().next().is_none()
+            || report.is_some_and(|report| report.spares_upstreams),
         ..RevisionWatch::default()
     };
-    if update.check == TrafficCheck::Enforce && !watch.accepts_denials {
-        // Counts for each scope show which edit denies requests.
-        watch.separate_scopes = separate_scopes(changes);
+    let affected = collect_scopes(noticeable().map(routes_of));
+    for effect in BTreeSet::from_iter(answer.asked.values().copied()) {
+        let asking = noticeable().filter(|change| answer.asked.get(&change.id) == Some(&effect));
+        let scopes = collect_scopes(asking.map(routes_of));
+        if scopes == affected {
+            watch.intended = watch.intended.with(effect);
+        } else if watch.intended.stops(effect) {
+            watch.asked.insert(effect, scopes);
+        }
     }
     watch
 }

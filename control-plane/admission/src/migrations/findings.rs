@@ -40,6 +40,17 @@ pub(super) fn list_warnings(title: &str, plan: &MigrationPlan) -> Vec<String> {
     warnings
 }
 
+pub(super) fn announce_teardowns(title: &str, plan: &MigrationPlan) -> Option<String> {
+    let new = plan.list_new().into_iter().filter(|new| new.has_teardown);
+    let names = Vec::from_iter(new.map(|new| new.name.as_str())).join(", ");
+    (!names.is_empty()).then(|| {
+        format!(
+            "{title} has a migration whose teardown may delete data: {names}. That waits for ten \
+             minutes without harm, or for the plugin's next upgrade; only until then can you undo this"
+        )
+    })
+}
+
 /// Whether the teardown may have run. kctl starts a `Due` teardown automatically, so it counts as
 /// run, unless `plan.interrupted` lists it: the agents have reported that it has not begun.
 fn is_torn_down(plan: &MigrationPlan, applied: &AppliedMigration) -> bool {

@@ -10,6 +10,7 @@
 
 mod onset;
 mod suspect;
+mod upstreams;
 
 use std::cmp::Reverse;
 
@@ -21,6 +22,7 @@ use kctl_protocol::time::Timestamp;
 use super::changed_node::ChangedNode;
 use super::node_traffic::NodeTraffic;
 use super::verdict::finding::{Certainty, Harm, TrafficFinding};
+use super::verdict::routes::TestedRequests;
 use super::watch::TrafficWatch;
 use crate::waiting::WaitingOn;
 use onset::{Onset, Search};
@@ -34,14 +36,21 @@ const MAX_COMPARED_NODES: usize = 16;
 impl<'a> TrafficWatch<'a> {
     /// Gives each node the findings of `judge`, as far as they are this part's doing.
     pub(super) fn judge_nodes(&mut self, judge: impl Fn(&ChangedNode<'a>) -> Vec<TrafficFinding>) {
+        let part = self.part;
+        let judge = |node: &ChangedNode<'a>| {
+            let mut findings = judge(node);
+            upstreams::explain_outage(part, node, &mut findings);
+            findings
+        };
         let mut nodes = std::mem::take(&mut self.nodes);
         for node in &mut nodes {
             node.findings = judge(node);
             // A route that a rival has broken before shows no rise.
-            let fails =
-                node.findings.iter().any(is_failure) || list_dead_routes(node).next().is_some();
+            let fails = node.findings.iter().any(is_failure)
+                || list_dead_routes(node).next().is_some()
+                || self.has_other_harm(node);
             if fails && !Mutant::RivalsIgnored.is_planted() {
-                self.acquit(node, &judge);
+                self.acquit(node, judge);
             }
         }
         self.nodes = nodes;
@@ -66,17 +75,17 @@ impl<'a> TrafficWatch<'a> {
     ) {
         let suspects = suspect::list_suspects(self, node.traffic);
         let rivals = suspect::list_rivals(&suspects, node);
-        let has_healthy_routes = has_healthy_routes(node);
+        let has_healthy_routes = has_healthy_routes(node) && !self.has_other_harm(node);
         if let Some(rival) = rivals.iter().find(|rival| rival.fate == Fate::GoesBack) {
             node.hidden_by = (!has_healthy_routes).then_some(rival.change);
-            return explain_failures(node);
+            return explain_all(node);
         }
 
         if let Some(rival) = rivals.first()
             && self.awaits_routes(node, &rivals)
         {
             node.hidden_by = Some(rival.change);
-            return explain_failures(node);
+            return explain_all(node);
         }
 
         let (gone, mut present): (Vec<_>, Vec<_>) = rivals
@@ -93,6 +102,8 @@ impl<'a> TrafficWatch<'a> {
             let is_rechecked = self.now >= gone_at.plus_ms(RECHECK_MS);
             node.hidden_by = (!has_healthy_routes && !is_rechecked).then_some(last.change);
         }
+
+        self.acquit_of_other_harm(node, &suspects, &present);
 
         // kctl cannot test a rival that stays by taking it back, so it excuses no dead route.
         if list_dead_routes(node).next().is_some() {
@@ -112,6 +123,47 @@ impl<'a> TrafficWatch<'a> {
             }
             explain_failures(node);
         }
+    }
+
+    /// Whether denials, openings or slow answers may stop this part.
+    fn has_other_harm(&self, node: &ChangedNode<'_>) -> bool {
+        node.findings
+            .iter()
+            .any(|finding| self.is_other_harm(finding))
+    }
+
+    fn is_other_harm(&self, finding: &TrafficFinding) -> bool {
+        finding.certainty != Certainty::Explained
+            && !is_failure(finding)
+            && self.stops_for(finding.harm)
+    }
+
+    /// Such harm is a rival's on the same route if that intends it. Otherwise the newer of the two
+    /// goes back first.
+    fn acquit_of_other_harm(
+        &self,
+        node: &mut ChangedNode<'a>,
+        suspects: &[Suspect<'a>],
+        rivals: &[&Suspect<'a>],
+    ) {
+        let own = Suspect::of_watch(self, node, suspects);
+        node.findings.retain(|finding| {
+            let sharing = rivals.iter().filter(|rival| match finding.tested {
+                TestedRequests::Route(route) => rival.may_cover(node.traffic, route, self.now),
+                _ => true,
+            });
+            let mut sharing = sharing.filter(|_| self.is_other_harm(finding));
+            if sharing
+                .clone()
+                .any(|rival| rival.may_intend(finding.harm.effect()))
+            {
+                return false;
+            }
+            let newer =
+                sharing.find(|rival| rival.fate == Fate::IsJudged && rival.change > own.change);
+            node.hidden_by = node.hidden_by.or(newer.map(|rival| rival.change));
+            newer.is_none()
+        });
     }
 
     /// Whether the node has just returned, and has yet to tell the routes of the changes it missed.
@@ -215,6 +267,12 @@ fn is_failure(finding: &TrafficFinding) -> bool {
 /// Drops the failures. They are another change's, whose own result tells of them.
 fn explain_failures(node: &mut ChangedNode<'_>) {
     node.findings.retain(|finding| !is_failure(finding));
+}
+
+/// Drops all signs of harm, which may be another change's.
+fn explain_all(node: &mut ChangedNode<'_>) {
+    node.findings
+        .retain(|finding| finding.certainty == Certainty::Explained);
 }
 
 /// Whether the node is known to have answered without a 5xx on the routes of the change.

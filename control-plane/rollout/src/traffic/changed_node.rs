@@ -36,6 +36,8 @@ pub struct ChangedNode<'a> {
     pub(super) served_at: Timestamp,
     /// Gravest first. Empty if the traffic is not checked.
     pub(super) findings: Vec<TrafficFinding>,
+    /// It is compared with nodes that did not get the change at the same time.
+    pub(super) has_peers: bool,
     /// A node that this one is compared with has yet to report on the whole time of the watch.
     pub(super) has_lagging_peer: bool,
     /// The number of another change whose harm hides the effects of this one for now.
@@ -57,6 +59,7 @@ impl<'a> ChangedNode<'a> {
             counts_from: changed_at,
             served_at,
             findings: Vec::new(),
+            has_peers: false,
             has_lagging_peer: false,
             hidden_by: None,
         }

@@ -2,23 +2,26 @@
 //! reports it, and it makes an undo urgent.
 //!
 //! Crashes and growing memory count at any time. More 5xx and slower requests count only soon after
-//! a change, that is a reload or a revision of configurations. Nothing here rolls a change back.
+//! a change, that is a reload or a revision of configurations.
 //!
-//! This file judges whole nodes, and [`routes`] the routes of the recent changes.
+//! This file judges whole nodes, and [`routes`] the routes of the recent changes. Only a
+//! [`breakdown`] takes a change back.
 
+pub mod breakdown;
 mod causes;
 pub mod routes;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::evidence::format_latency;
+use kctl_protocol::intent::Effect;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::plural;
 use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, History, MemoryGrowth};
+use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::configs::ConfigRevision;
 use kctl_state::state::model::{ClusterState, Group};
-use kctl_state::state::operation::Accepted;
 
 use super::node_traffic::NodeTraffic;
 use super::ongoing::{find_served_at, list_configuring_groups};
@@ -168,13 +171,10 @@ fn find_rises(
             peers: &[],
         };
         for finding in verdict::judge(change) {
-            let is_shown = match finding.harm {
-                Harm::ServerErrors | Harm::UpstreamErrors => true,
-                Harm::Slowness => !is_slowness_accepted(state, group, now),
-                // Crashes and Lua errors are reported separately. More 4xx (`Rejections`), or
-                // fewer 401s and 403s (`Admissions`), may be intended.
-                Harm::Crashes | Harm::Throws | Harm::Rejections | Harm::Admissions => false,
-            };
+            // Crashes and Lua errors are reported separately, and denials by route.
+            let effect = finding.harm.effect();
+            let is_shown = matches!(effect, Effect::ServerErrors | Effect::Slowness)
+                && !is_intended(state, group, revisions, effect, now);
             let code = finding.harm.code();
             let is_first_of_its_code = rises.iter().all(|rise| rise.failure.code != code);
             if is_shown && finding.is_clear() && is_first_of_its_code {
@@ -208,9 +208,18 @@ fn list_recent_changes(
     reloads.chain(revisions).collect()
 }
 
-/// Whether a recent or running operation of the group has `--accept slower`. An operation that only
-/// rehearses does not count, because it changes nothing.
-fn is_slowness_accepted(state: &ClusterState, group: &Group, now: Timestamp) -> bool {
+/// Whether a recent or running part of a change intends `effect`. An operation that only rehearses
+/// does not count, because it changes nothing.
+fn is_intended(
+    state: &ClusterState,
+    group: &Group,
+    revisions: &[&ConfigRevision],
+    effect: Effect,
+    now: Timestamp,
+) -> bool {
+    let recent_revisions = revisions
+        .iter()
+        .filter(|revision| is_recent(revision.at, now));
     let recent_operations = group
         .history
         .values()
@@ -222,7 +231,9 @@ fn is_slowness_accepted(state: &ClusterState, group: &Group, now: Timestamp) -> 
         .chain(running_operations)
         .filter_map(|id| state.operations.get(id))
         .filter(|operation| !operation.policy.rehearsal_only)
-        .any(|operation| operation.policy.accept.contains(&Accepted::Slower))
+        .map(ChangePart::Release)
+        .chain(recent_revisions.map(|revision| ChangePart::Configs(revision)))
+        .any(|part| !part.intent().stops(effect))
 }
 
 fn is_recent(changed_at: Timestamp, now: Timestamp) -> bool {

@@ -7,9 +7,9 @@ use kctl_protocol::name::{GroupName, PluginName};
 use kctl_protocol::spec::NodeStatus;
 use kctl_protocol::traffic::LuaError;
 use kctl_state::state::model::ClusterState;
-use kctl_state::state::operation::OperationKind;
+use kctl_state::state::operation::{Operation, OperationKind};
 
-use crate::round::PlanningRound;
+use crate::fleet::Fleet;
 
 pub fn code_of(error: &LuaError) -> Code {
     if error.is_exit {
@@ -46,11 +46,16 @@ pub(super) fn has_own_operation(state: &ClusterState, group: &GroupName, error: 
 }
 
 /// Whether no node of the group has seen this error in the release that the operation replaces.
-pub(super) fn is_new_in_release(round: &PlanningRound<'_>, error: &LuaError) -> bool {
+pub(super) fn is_new_in_release(
+    state: &ClusterState,
+    fleet: &Fleet,
+    operation: &Operation,
+    error: &LuaError,
+) -> bool {
     // If `previous` is `None`, it matches the errors of a copy that was installed by hand.
-    let previous = round.operation.previous;
-    !round
-        .group_statuses()
+    let nodes = state.nodes_of(&operation.group);
+    !nodes
+        .filter_map(|(node, _)| fleet.status(node))
         .flat_map(plugin_errors)
-        .any(|former| former.release == previous && error.repeats(former))
+        .any(|former| former.release == operation.previous && error.repeats(former))
 }

@@ -59,6 +59,7 @@ pub(super) fn build_watch<'a>(
         // A peer lags while its reports end before this node's watch does.
         let watch_end = node.served_at.plus_ms(WATCH_MS);
         let mut peers = choose_peers(node).iter();
+        node.has_peers = peers.len() > 0;
         node.has_lagging_peer = peers.any(|peer| peer.history.until < watch_end);
     }
     if needs_findings {

@@ -1,8 +1,8 @@
 //! Watches the traffic during a removal: after the plugin's configurations are deleted, and briefly
 //! after each wave that drops the plugin.
 //!
-//! Other plugins may need what the removed one did. So the leader aborts the removal if they begin
-//! to throw errors, or if workers crash.
+//! Other plugins and the upstreams may need what the removed one did. So the leader aborts the
+//! removal if clients are harmed.
 //!
 //! The first wave begins after a first look at the traffic without the configurations. The rest of
 //! their watch runs beside the waves, and the last wave waits for its end.
@@ -179,7 +179,10 @@ fn check_whole_sample(watch: &TrafficWatch<'_>, deleted_at: Timestamp) -> Option
     }
     let mut nodes = watch.nodes.iter();
     let lacks_requests = nodes.any(|node| needs_requests(node, watch.now));
-    watch.check_traffic(served_at, lacks_requests.then_some(Awaited::Requests))
+    let on_nodes = lacks_requests.then_some(Awaited::Requests);
+    watch
+        .check_rivals()
+        .or_else(|| watch.check_traffic(served_at, on_nodes))
 }
 
 /// Returns the reason to wait after a wave.

@@ -6,13 +6,10 @@
 //! ```
 //!
 //! Harm that the revision has surely caused ends the watch at once, and the leader then undoes the
-//! revision. If a route answers 4xx where it used to succeed, the watch records `Denials`. They
-//! count as such harm only if the group has set `undoes_denials`. Later revisions change none of
-//! this.
+//! revision. Later revisions change nothing about that.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
-mod denials;
 mod unseen;
 mod waits;
 
@@ -25,7 +22,7 @@ use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::changes::effects::{self, ChangePart, PartEffect};
 use kctl_state::state::changes::progress::is_watched_by_next_step;
-use kctl_state::state::configs::{ConfigRevision, Configs, Denials, RevisionWatch, WatchOutcome};
+use kctl_state::state::configs::{ConfigRevision, Configs, WatchOutcome};
 use kctl_state::state::model::{ClusterState, Group};
 use kctl_state::state::operation::TrafficCheck;
 
@@ -34,7 +31,7 @@ use super::node_traffic::NodeTraffic;
 use super::summary::{self, TrafficSummary};
 use super::verdict::change::NodeChangeTraffic;
 use super::verdict::finding::{TrafficFinding, sort_findings};
-use super::watch::{Awaited, TrafficWatch};
+use super::watch::TrafficWatch;
 use super::{orphans, total_failure, verdict};
 use crate::configs::report_of;
 use crate::fleet::Fleet;
@@ -45,8 +42,6 @@ use crate::waiting::WaitingOn;
 /// A node may write a revision long after it got the task. Answers count against the revision only
 /// from this long before the write. The baseline still ends when the node got the task.
 const MAX_WRITING_MS: u64 = 30_000;
-/// The figures of a superseded revision include the effects of the next.
-const SUPERSEDED_NOTE: &str = "a newer change came during the watch";
 
 /// Whether a watch goes on, and why, or how it has ended.
 pub(crate) enum Progress {
@@ -97,7 +92,7 @@ pub(crate) fn evaluate_watch(
         nodes: list_changed_nodes(state, fleet, now, group, revision)?,
     };
     if stored_watch.check != TrafficCheck::Off {
-        watch.judge_nodes(|node| judge(state, group, revision, node, next.map(|next| next.at)));
+        watch.judge_nodes(|node| judge(state, group, node));
     }
 
     // Harm ends the watch without any wait.
@@ -110,26 +105,6 @@ pub(crate) fn evaluate_watch(
         }));
     }
     let written_at = stored_watch.written_at?;
-    let denials = find_denials(&watch, stored_watch, next.is_some());
-    if can_undo
-        && configs.undoes_denials
-        && let Some(found) = &denials
-    {
-        // If the next revision denies requests too, it may be the only cause.
-        let rival = next.filter(|next| next.checks_denials());
-        if rival.is_some_and(ConfigRevision::has_open_watch) {
-            let time = watch.time_since(written_at);
-            return Some(Progress::Open(time.wait_for(&Awaited::Proof, None)));
-        }
-        let outcome = rival.and_then(ConfigRevision::outcome);
-        if outcome.is_none_or(|outcome| outcome.denials.is_none()) {
-            return Some(Progress::Over(WatchOutcome {
-                harm: Some(Failure::new(Code::CONFIG_DENIES, found.figures.clone())),
-                denials,
-                ..WatchOutcome::default()
-            }));
-        }
-    }
 
     // Wait until Kong serves the revision, and then for traffic.
     let mut waiting = waits::check_served(&watch, written_at)
@@ -137,10 +112,8 @@ pub(crate) fn evaluate_watch(
         .or_else(|| check_propagation(state, fleet, now, group, configs.applier_node(), written_at))
         .or_else(|| watch.check_rivals())
         .or_else(|| waits::check_errors_ended(&watch, configs, revision, written_at));
-    // More traffic is not needed once denials are found, or if this is a step of an undo whose next
-    // step watches the same routes.
-    let needs_traffic =
-        denials.is_none() && !is_watched_by_next_step(group_record, revision.number);
+    // The next step of an undo may watch the same routes.
+    let needs_traffic = !is_watched_by_next_step(group_record, revision.number);
     let suspects_harm = watch
         .findings()
         .any(|finding| finding.is_suspected() && watch.stops_for(finding.harm));
@@ -156,10 +129,7 @@ pub(crate) fn evaluate_watch(
     }
     Some(match waiting {
         Some(waiting) => Progress::Open(waiting),
-        None => Progress::Over(WatchOutcome {
-            denials,
-            ..conclude(&watch, stored_watch.check)
-        }),
+        None => Progress::Over(conclude(&watch, stored_watch.check)),
     })
 }
 
@@ -252,29 +222,9 @@ fn list_written_since<'a>(
     written.take_while(|later| later.number > revision.number)
 }
 
-/// Finds the first node on which 4xx have clearly replaced a route's successes.
-fn find_denials(
-    watch: &TrafficWatch<'_>,
-    stored_watch: &RevisionWatch,
-    is_superseded: bool,
-) -> Option<Denials> {
-    let mut nodes = watch.nodes.iter();
-    let mut found = nodes.find_map(|node| denials::find(node, stored_watch))?;
-    if is_superseded {
-        found.figures += &format!(" ({SUPERSEDED_NOTE})");
-    }
-    Some(found)
-}
-
 /// Judges the node twice: by all answers since the change, and by only those since every worker has
 /// the revision. The first sample is larger, but workers without the revision dilute a rise in it.
-fn judge(
-    state: &ClusterState,
-    group: &GroupName,
-    revision: &ConfigRevision,
-    node: &ChangedNode<'_>,
-    superseded_at: Option<Timestamp>,
-) -> Vec<TrafficFinding> {
+fn judge(state: &ClusterState, group: &GroupName, node: &ChangedNode<'_>) -> Vec<TrafficFinding> {
     // All nodes get a revision at once, so there are no unchanged nodes to compare with.
     let mut findings = changed_node::judge(state, group, node, &[]);
 
@@ -288,23 +238,7 @@ fn judge(
         peers: &[],
     }));
     findings.extend(total_failure::find(node, &[]));
-
-    // A finding's `lockout` marks a drastic rise of 4xx. Keep the mark only if the revision may
-    // have caused the rise, and is checked for denials. An undo, for example, is not: it may close
-    // a route on purpose.
-    for finding in &mut findings {
-        finding.lockout = finding.lockout.filter(|lockout| {
-            revision.checks_denials()
-                && denials::may_be_due_to_revision(node, *lockout, superseded_at)
-        });
-    }
-    // After a certain (`is_clear`) finding, drop the others about the same kind of harm, unless
-    // they add a lock-out.
     sort_findings(&mut findings);
-    findings.dedup_by(|later, first| {
-        let adds_lockout = later.lockout.is_some() && first.lockout.is_none();
-        later.harm == first.harm && first.is_clear() && !adds_lockout
-    });
     findings
 }
 

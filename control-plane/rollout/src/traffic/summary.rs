@@ -200,7 +200,7 @@ fn quantify_harm(code: &Code, total: Counts, release_errors: u64, has_gap: bool)
         count(total.crashes, "crashed worker")
     } else if *code == Harm::ServerErrors.code() {
         format!("{} with 5xx", count(total.server_errors, "answer"))
-    } else if *code == Harm::Rejections.code() {
+    } else if *code == Harm::Rejections.code() && total.client_errors > 0 {
         format!("{} with 4xx", count(total.client_errors, "answer"))
     } else if *code == Harm::Admissions.code() {
         "requests let through".to_owned()

@@ -73,7 +73,7 @@ pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Tra
                 .is_some_and(|older| older.server_errors > 0),
             is_lasting: compared_until.since(compared_from) >= MIN_DURATION_MS,
         };
-        evidence.judge(&name_place(node, tested))
+        evidence.judge(tested, &name_place(node, tested))
     });
     findings.collect()
 }
@@ -129,7 +129,7 @@ struct Evidence {
 
 impl Evidence {
     /// Returns a finding if the change has caused the failure, or may have.
-    fn judge(&self, place: &str) -> Option<TrafficFinding> {
+    fn judge(&self, tested: TestedRequests, place: &str) -> Option<TrafficFinding> {
         let has_enough_past = self.past.answers() >= MIN_BASELINE_ANSWERS;
         let is_mostly_upstream = 2 * self.since.upstream_errors >= self.since.server_errors;
         // `DRASTIC` is a quarter of the answers.
@@ -169,7 +169,7 @@ impl Evidence {
             certainty,
             // To settle a suspicion, watch as long as is allowed: a route may have few requests.
             patience: Patience::OfRoute,
-            lockout: None,
+            tested,
             figures: format!("{place}{rise}"),
         })
     }

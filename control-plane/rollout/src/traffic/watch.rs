@@ -1,13 +1,13 @@
 //! The leader's watch: compares the traffic before and after an operation, or a revision of plugin
 //! configurations. Each of these is one part of a change.
 //!
-//! | Part | Compares a node with | Stops for | Built by |
-//! |---|---|---|---|
-//! | Install, upgrade | its past, and unchanged nodes | any harm that `--accept` does not allow | [`super::release`] |
-//! | Removal | its past | crashes and Lua errors | [`super::removal`] |
-//! | Revision | its past | crashes, Lua errors and 5xx | [`super::revision`] |
+//! | Part | Compares a node with | Built by |
+//! |---|---|---|
+//! | Install, upgrade | its past, and unchanged nodes | [`super::release`] |
+//! | Removal | its past | [`super::removal`] |
+//! | Revision | its past | [`super::revision`] |
 //!
-//! Other harm is often what a removal or a revision is for, so it is only reported.
+//! Any clear harm stops the part, unless its command intends that effect.
 //!
 //! [`WatchProgress`] and [`RouteWatch`] say how long to wait for requests. They take plain values,
 //! so that the seeded rollouts of `tests/decisions/verdict.rs` can run them.
@@ -21,6 +21,7 @@ mod sample;
 use std::ops::Range;
 
 use kctl_protocol::attention::join_names;
+use kctl_protocol::intent::Effect;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
@@ -32,7 +33,9 @@ use kctl_state::state::operation::OperationKind;
 use super::changed_node::ChangedNode;
 use super::node_traffic::NodeTraffic;
 use super::verdict::finding::{Harm, TrafficFinding};
+use super::verdict::routes::TestedRequests;
 use crate::fleet::Fleet;
+use crate::route_watches::asked_key;
 use crate::waiting::WaitingOn;
 
 pub(super) use forecast::predict_requests;
@@ -105,37 +108,38 @@ impl<'a> TrafficWatch<'a> {
 
     /// Whether this harm stops the part, once it is certain that the part has caused it.
     pub(super) fn stops_for(&self, harm: Harm) -> bool {
-        match self.part {
-            ChangePart::Configs(_) => {
-                matches!(harm, Harm::Crashes | Harm::Throws | Harm::ServerErrors)
-            }
-            ChangePart::Release(operation) if operation.kind == OperationKind::Remove => {
-                matches!(harm, Harm::Crashes | Harm::Throws)
-            }
-            // An undo restores a release that ran before, so it implies every value of `--accept`.
-            ChangePart::Release(operation) => !harm.accept_option().is_some_and(|option| {
-                operation.undo_to.is_some() || operation.policy.accept.contains(&option)
-            }),
-        }
+        self.part.intent().stops(harm.effect())
+    }
+
+    /// Like [`Self::stops_for`], but the command may ask for the harm on the finding's route.
+    pub(super) fn stops_at(&self, node: &ChangedNode<'_>, finding: &TrafficFinding) -> bool {
+        let effect = finding.harm.effect();
+        let is_unasked = || {
+            // A sum of routes includes those with the asked effect.
+            let TestedRequests::Route(route) = finding.tested else {
+                return false;
+            };
+            let asked = node.traffic.routes(&asked_key(&node.key, effect));
+            asked.is_some_and(|asked| {
+                asked.unknown.is_none()
+                    && !asked.omits_changes
+                    && !asked.listed.contains_key(&route)
+            })
+        };
+        self.stops_for(finding.harm) && (!self.part.asks_in_places(effect) || is_unasked())
     }
 
     /// Whether an uncertain sign of this harm on a route extends the watch, to get more requests.
     fn awaits_proof_of(&self, harm: Harm) -> bool {
-        match self.part {
-            // `stops_for` ignores a revision's new 4xx. They still need proof, because the leader
-            // records those that lock clients out, and a group may opt to undo the revision then.
-            ChangePart::Configs(revision) if harm == Harm::Rejections => revision.checks_denials(),
-            // A removal stops only for crashes and Lua errors, which show on the node as a whole.
-            ChangePart::Release(operation) if operation.kind == OperationKind::Remove => false,
-            _ => self.stops_for(harm),
-        }
+        // Any rejections may be the start of a lock-out.
+        self.stops_for(harm) || (harm == Harm::Rejections && self.stops_for(Harm::LockOut))
     }
 
     /// The reasons on this node to stop the part, gravest first.
     pub(super) fn list_failures(&self, node: &ChangedNode<'_>) -> impl Iterator<Item = Failure> {
         node.findings
             .iter()
-            .filter(|finding| finding.is_clear() && self.stops_for(finding.harm))
+            .filter(|finding| finding.is_clear() && self.stops_at(node, finding))
             .map(|finding| Failure::new(finding.harm.code(), self.describe_harm(node, finding)))
     }
 
@@ -148,6 +152,13 @@ impl<'a> TrafficWatch<'a> {
     fn describe_harm(&self, node: &ChangedNode<'_>, finding: &TrafficFinding) -> String {
         let name = node.traffic.node;
         let figures = &finding.figures;
+        let hint = match finding.harm.effect() {
+            // They are rarely intended, and the text of their code names the option.
+            Effect::ServerErrors => None,
+            effect => effect.accepting_word(),
+        };
+        let hint = hint.map(|word| format!("; if that is intended, add --accept {word}"));
+        let hint = hint.unwrap_or_default();
         match self.part {
             ChangePart::Configs(revision) => {
                 let log = node.quote_log(|line| revision.plugins.contains(&line.plugin));
@@ -158,14 +169,10 @@ impl<'a> TrafficWatch<'a> {
                 let mut plugins = vec![operation.plugin.as_str()];
                 let others = batch::siblings(self.state, operation);
                 plugins.extend(others.map(|other| other.plugin.as_str()));
-                format!("{name}: without {}, {figures}", join_names(&plugins))
+                format!("{name}: without {}, {figures}{hint}", join_names(&plugins))
             }
             ChangePart::Release(operation) => {
                 let log = node.quote_log(|line| line.release == Some(operation.release));
-                let hint = match finding.harm.accept_option() {
-                    Some(option) => format!("; if that is intended, add --accept {option}"),
-                    None => String::new(),
-                };
                 let plugin = &operation.plugin;
                 format!("with {plugin} {}, {figures}{log}{hint}", operation.version)
             }

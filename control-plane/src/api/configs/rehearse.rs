@@ -13,9 +13,9 @@ use kctl_admission::configs::parse_change;
 use kctl_admission::configs::update::ConfigUpdate;
 use kctl_kong_config::exchange::{Assumptions, RehearsalRequest};
 use kctl_protocol::fault::Fault;
+use kctl_protocol::intent::IntendedEffects;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
-use kctl_protocol::rehearsal::IntendedEffects;
 use kctl_state::state::operation::TrafficCheck;
 
 pub use self::recent::RecentRehearsals;

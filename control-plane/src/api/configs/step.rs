@@ -5,10 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use kctl_admission::choose_check;
 use kctl_admission::configs::step::{
-    build_update, ensure_no_problem, list_later_revisions, list_removed_plugins, outdated,
-    parse_step,
+    build_update, choose_step_check, ensure_no_problem, list_later_revisions, list_removed_plugins,
+    outdated, parse_step,
 };
 use kctl_admission::configs::update::ConfigUpdate;
 use kctl_admission::configs::{accepts_harm, parse_intended};
@@ -77,7 +76,9 @@ impl ConfigApi {
 
         let update = ConfigUpdate {
             base: Some(base),
-            check: choose_check(step.no_traffic_check),
+            check: self
+                .member
+                .with_state(|state| choose_step_check(state, change, &step)),
             max_watch_ms: step.max_watch_ms,
             intended: parse_intended(&step.accept)?,
             variable_values: step.variable_values.clone(),

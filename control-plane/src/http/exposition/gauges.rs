@@ -55,7 +55,6 @@ impl Collector for Scrape {
         self.encode_nodes_by_state(out)?;
         self.encode_cluster_conditions(out)?;
         self.encode_problems(out)?;
-        self.encode_denials(out)?;
         self.encode_expiries(out)?;
         self.encode_disks(out)?;
         self.encode_plugins(out)?;
@@ -133,18 +132,6 @@ impl Scrape {
             metric.push([&condition.code], 1);
         }
         metric.sum_by_labels().encode(out)
-    }
-
-    fn encode_denials(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let mut metric = Metric::gauge(
-            "kctl_config_denials",
-            "Changes of configurations that turned successes into 4xx, and are not accepted.",
-            ["group"],
-        );
-        for group in &self.view.groups {
-            metric.push([&group.name], group.denials.len() as u64);
-        }
-        metric.encode(out)
     }
 
     fn encode_problems(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {

@@ -122,21 +122,6 @@ pub(super) fn find_group<'a>(problem: &'a AttentionView, view: &'a StatusView) -
     Some(&node.group)
 }
 
-/// Whether the plugin is the problem's subject. `CONFIG_DENIES` says that a change has turned
-/// successful requests into 4xx (denials), and is about each plugin that may have caused them.
-pub(super) fn is_about_plugin(problem: &AttentionView, plugin: &str, view: &StatusView) -> bool {
-    if problem.code != Code::CONFIG_DENIES {
-        return problem.subject == plugin;
-    }
-    view.groups
-        .iter()
-        .flat_map(|group| &group.denials)
-        // The suggested undo identifies the change.
-        .filter(|denials| denials.undo == problem.undo)
-        .flat_map(|denials| &denials.plugins)
-        .any(|name| name == plugin)
-}
-
 /// Names and addresses of the problem's plugins that have a page, and of the change to undo.
 fn link_subjects(
     problem: &AttentionView,
@@ -156,7 +141,7 @@ fn link_subjects(
         .chain(configured)
         .filter(|(_, its_group)| matches_filter(group, its_group))
         .map(|(name, _)| name)
-        .filter(|name| is_about_plugin(problem, name, view))
+        .filter(|name| problem.subject == **name)
         .collect();
     let mut links: Vec<_> = names
         .into_iter()
@@ -180,10 +165,6 @@ fn choose_buttons(problem: &AttentionView, request: &PageRequest) -> Buttons {
         // Overwriting is a decision for the command line.
         if !undo.overwrite {
             buttons.push(("undo", address));
-        }
-        if problem.code == Code::CONFIG_DENIES {
-            let address = link::change_action(&undo.group, undo.id, "accept", &[]);
-            buttons.push(("accept", address));
         }
     }
     Buttons(buttons)

@@ -14,7 +14,7 @@ use kctl_protocol::report::Mark;
 use kctl_protocol::spelling::did_you_mean;
 
 use super::PageRequest;
-use super::attention::{Attention, find_group, is_about_plugin};
+use super::attention::{Attention, find_group};
 use super::badge::{StateBadge, urgency};
 use super::catalogue::{configured_badge, short_digest};
 use super::chart::Chart;
@@ -256,7 +256,7 @@ fn problems<'a>(request: &'a PageRequest, group: &str) -> Option<Attention<'a>> 
         .view
         .attention
         .iter()
-        .filter(|problem| is_about_plugin(problem, &request.name, &request.view))
+        .filter(|problem| problem.subject == request.name)
         .filter(|problem| find_group(problem, &request.view).is_none_or(|found| found == group))
         .take(MAX_ROWS)
         .collect();

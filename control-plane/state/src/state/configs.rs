@@ -17,7 +17,6 @@
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
-pub mod denials;
 mod operations;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -316,9 +315,9 @@ pub(super) fn conclude_watch(
         denials: outcome.denials.or(former_denials),
         ..outcome
     });
-    // Forget which routes to watch: `separate_scopes` has those of the single edits, which only the
-    // outcome needed, and `scopes` those of the whole revision.
-    watch.separate_scopes.clear();
+    for effect in std::mem::take(&mut watch.asked).into_keys() {
+        watch.intended = watch.intended.with(effect);
+    }
     if !is_judged_after_outcome {
         watch.scopes.clear();
     }

@@ -27,7 +27,7 @@ use super::changes::recording::add_operation;
 use super::changes::{ChangeRecord, KEPT_CHANGES};
 use super::command::{Command, Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
-use super::operation::{NodeFailure, NodeVerdict, Operation, PauseCause};
+use super::operation::{Accepted, NodeFailure, NodeVerdict, Operation, OperationKind, PauseCause};
 use super::rejections::superseded;
 
 /// The part of a migration that needs the encrypted files, which `apply` cannot read.
@@ -95,6 +95,7 @@ pub(super) fn migrate(
     state.operations.values_mut().for_each(move_facts_to_fields);
     replace_sets(state, &migration.sets);
     state.groups.values_mut().for_each(hand_over_watches);
+    keep_intents(state);
     visit_errors(state, |error| {
         if let Some(masked) = migration.masked_errors.get(&Digest::of(error.as_bytes())) {
             error.clone_from(masked);
@@ -125,6 +126,26 @@ fn hand_over_watches(group: &mut Group) {
     {
         change.rolls_back = matches!(change.kind, ChangeKind::Apply | ChangeKind::Configure)
             && change.steps.iter().all(|step| step.rollback.is_none());
+    }
+}
+
+/// Before format 8, no opening stopped a removal or a revision. Those that still run keep that.
+fn keep_intents(state: &mut ClusterState) {
+    for operation in state.operations.values_mut() {
+        if operation.kind == OperationKind::Remove && !operation.phase.has_ended() {
+            operation.policy.accept.insert(Accepted::Open);
+        }
+    }
+    for group in state.groups.values_mut() {
+        let watches = group
+            .configs
+            .revisions
+            .iter_mut()
+            .flat_map(|own| &mut own.watch);
+        for watch in watches.filter(|watch| watch.outcome.is_none()) {
+            watch.intended.open = true;
+            watch.intended.rejections = watch.accepts_denials || !group.configs.undoes_denials;
+        }
     }
 }
 

@@ -7,8 +7,8 @@
 //! *Drift* is a change that others make in Kong, and to *heal* it is to undo it. An agent measures
 //! traffic in *slices*, short spans of time. A *denial* is an answer with 4xx.
 
-#[path = "configs/denials.rs"]
-mod denials;
+#[path = "configs/harm.rs"]
+mod harm;
 
 use std::collections::{BTreeMap, BTreeSet};
 

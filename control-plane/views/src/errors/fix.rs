@@ -79,8 +79,6 @@ impl Fixes {
 fn find_route_problems<'a>(sources: ViewSources<'a>, group: &'a GroupName) -> Vec<RouteProblem> {
     routes::find_in_group(sources.state, sources.fleet, group, sources.now)
         .into_iter()
-        // If a revision of configurations denies requests, the view of the group shows that.
-        .filter(|harm| harm.denying_revision().is_none())
         .map(|harm| {
             let incident = sources.find_incident_on_routes(group, &harm);
             RouteProblem {

@@ -1,6 +1,6 @@
 //! Writes the configurations of decK files with one request.
 
-use kctl_client::options::{AcceptArg, FlowArgs, RolloutArgs, value_name};
+use kctl_client::options::{FlowArgs, RolloutArgs, name_accepted};
 use kctl_client::progress::show_plan;
 use kctl_client::{CliError, CommandOutcome};
 use kctl_kong_config::review::covers;
@@ -26,19 +26,9 @@ pub(super) fn build_request(
         no_traffic_check: rollout.watch.no_traffic_check,
         max_watch_ms: rollout.watch.limit.max_watch_ms,
         intent: intent.to_owned(),
-        accept: list_accepted(rollout),
+        accept: name_accepted(&rollout.accept),
         ..ApplyConfigsRequest::default()
     }
-}
-
-/// The values of `--accept`, without `open`: only a release is checked for that effect.
-pub(super) fn list_accepted(rollout: &RolloutArgs) -> Vec<String> {
-    rollout
-        .accept
-        .iter()
-        .filter(|effect| **effect != AcceptArg::Open)
-        .map(|effect| value_name(Some(*effect)))
-        .collect()
 }
 
 /// Writes the configurations of a saved plan, which must make no change that `step` lacks.
@@ -56,6 +46,7 @@ pub(super) async fn write_planned(
     // The fingerprint, a hash of Kong's state, makes the leader write exactly the compared changes.
     let request = ApplyConfigsRequest {
         fingerprint: comparison.fingerprint,
+        accept: step.accept.clone(),
         ..build_request(files, &args.plugins.rollout, intent)
     };
     // The user has confirmed these changes already.

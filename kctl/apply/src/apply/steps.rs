@@ -3,19 +3,17 @@
 
 use std::collections::BTreeSet;
 
-use kctl_client::options::{AcceptArg, RolloutArgs};
+use kctl_client::options::{RolloutArgs, name_accepted};
 use kctl_install::install;
 use kctl_protocol::proto::v1::{
     ChangeStepRequest, ConfigChange, ConfigStepRequest, PluginConfig, UnplannedField,
 };
 use kctl_state::state::batch::MAX_BATCH;
 
-use super::configs::list_accepted;
 use crate::args::ApplyArgs;
 use crate::files::MergedDeckFiles;
 use crate::plan::ApplyPlan;
 use crate::plan::releases::build_removal;
-use crate::plugin_diff::Install;
 use crate::plugins::PluginChanges;
 
 pub(super) fn list(
@@ -54,6 +52,21 @@ pub(super) fn list(
     steps
 }
 
+/// Adds these values of `--accept` to every step.
+pub(super) fn accept(steps: &mut [ChangeStepRequest], effects: &[String]) {
+    for step in steps {
+        let installs = step.installs.iter_mut().map(|install| &mut install.policy);
+        let removals = step.removals.iter_mut().map(|removal| &mut removal.policy);
+        let of_policies = installs
+            .chain(removals)
+            .flatten()
+            .map(|policy| &mut policy.accept);
+        for accepted in of_policies.chain(step.configs.as_mut().map(|step| &mut step.accept)) {
+            accepted.extend_from_slice(effects);
+        }
+    }
+}
+
 /// Builds the step that writes `files`, with the part of the plan that `includes_plugin` selects.
 ///
 /// If the user has reviewed the plan, the step may make only the changes that it showed
@@ -84,12 +97,6 @@ fn plan_configs(
     }
     unplanned.retain(|field| includes_plugin(&field.plugin));
 
-    let mut rollout = args.plugins.rollout.clone();
-    // A downgrade brings old faults back, and no rehearsal may block that way back.
-    if plan.report.installs.iter().any(Install::is_downgrade) {
-        rollout.accept.push(AcceptArg::Rehearsal);
-    }
-
     // The user has confirmed the plan at the prompt, or has passed a saved one.
     let is_reviewed = !args.flow.yes || args.plan.is_some();
     ChangeStepRequest {
@@ -97,7 +104,7 @@ fn plan_configs(
             planned,
             only_planned: is_reviewed,
             unplanned,
-            ..build_unreviewed(files, &rollout)
+            ..build_unreviewed(files, &args.plugins.rollout)
         }),
         ..ChangeStepRequest::default()
     }
@@ -113,7 +120,7 @@ pub(super) fn build_unreviewed(
         variable_values: files.env_values.list_used_in(&files.request),
         no_traffic_check: rollout.watch.no_traffic_check,
         max_watch_ms: rollout.watch.limit.max_watch_ms,
-        accept: list_accepted(rollout),
+        accept: name_accepted(&rollout.accept),
         planned: files.request.configs.iter().map(to_placeholder).collect(),
         ..ConfigStepRequest::default()
     }

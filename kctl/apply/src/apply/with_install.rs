@@ -3,7 +3,6 @@
 //! The leader runs both steps as one change.
 //! Scripts get the output of the install, and then that of the configurations.
 
-use kctl_client::options::AcceptArg;
 use kctl_client::output::detail;
 use kctl_client::progress::interrupt::until_ctrl_c;
 use kctl_client::progress::show_plan;
@@ -30,7 +29,7 @@ const INSTALL_STEP: usize = 0;
 
 pub async fn install_and_apply(
     ctx: &CommandContext,
-    mut args: InstallArgs,
+    args: InstallArgs,
     sources: FetchRequest,
 ) -> CommandOutcome {
     if args.config.is_empty() {
@@ -47,11 +46,6 @@ pub async fn install_and_apply(
 
     let checked = Box::pin(CheckedInstall::prepare(ctx, &args, sources)).await?;
     let changed = ChangedReleases::find(ctx, &checked.plugins, &checked.options).await?;
-    if changed.has_downgrade() {
-        // No rehearsal may block the way back to an older release. This affects only the write of
-        // the configurations, because the install uses `checked.options`.
-        args.rollout.accept.push(AcceptArg::Rehearsal);
-    }
     let comparison = changed.rehearse(ctx, &files, &checked.options).await?;
     let report = DiffOutput::new(comparison, Some(&files));
     if report.is_stopped_by_rehearsal() {

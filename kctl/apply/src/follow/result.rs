@@ -2,7 +2,7 @@
 //! output.
 //!
 //! Each write makes a numbered revision. The leader then watches the traffic, and undoes a revision
-//! that does `harm`. If requests that used to succeed get 4xx (`denials`), it may only warn.
+//! that does `harm`.
 
 use kctl_client::options::FlowArgs;
 use kctl_client::output::show_report;
@@ -10,10 +10,8 @@ use kctl_client::progress::outcome::print_remainder;
 use kctl_client::query::fetch_change;
 use kctl_client::{CliError, CommandContext, CommandOutcome};
 use kctl_install::summary;
-use kctl_protocol::codes::Code;
-use kctl_protocol::proto::v1::{ChangeView, ConfigRevisionView, DenialsView};
+use kctl_protocol::proto::v1::{ChangeView, ConfigRevisionView};
 use kctl_protocol::report::change::Achievement;
-use kctl_protocol::report::{Mark, Report, ReportLine};
 use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::{describe_harm, ensure_none_rejected, wait_for_revision};
@@ -69,14 +67,12 @@ impl RevisionResult {
         }
     }
 
-    /// The undo command to show to people. `None` if the leader would reject it, or if
-    /// [`warn_of_denials`] prints it anyway.
+    /// The undo command to show to people. `None` if the leader would reject it.
     pub(crate) async fn find_undo(&self, ctx: &CommandContext) -> Option<SuggestedCommand> {
-        let own = &self.revision;
-        if own.denials.is_some() || !ctx.printer.is_table() {
+        if !ctx.printer.is_table() {
             return None;
         }
-        summary::find_undo(ctx, &self.group, own.change).await
+        summary::find_undo(ctx, &self.group, self.revision.change).await
     }
 
     /// Fails if the revision did harm or Kong rejected a part of it, after printing the details.
@@ -85,25 +81,6 @@ impl RevisionResult {
             show_report(&describe_harm(harm, change));
             return Err(CliError::OperationFailed);
         }
-        if let Some(denials) = &self.revision.denials {
-            warn_of_denials(denials);
-        }
         ensure_none_rejected(&self.revision)
     }
-}
-
-/// Prints the denials, and both ways to end the problem.
-fn warn_of_denials(denials: &DenialsView) {
-    show_report(&Report {
-        lines: Vec::new(),
-        results: vec![ReportLine::of_problem(
-            Mark::Failure,
-            &denials.message,
-            Code::CONFIG_DENIES,
-        )],
-        next: vec![
-            format!("if that is intended: {}", denials.suggest_accept()),
-            format!("undo: {}", denials.suggest_undo()),
-        ],
-    });
 }

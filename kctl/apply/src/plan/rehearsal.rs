@@ -21,7 +21,7 @@ use crate::rehearsal::{ChangeToRehearse, skip};
 
 impl ApplyPlan {
     /// Whether it changes configurations other than by removing their plugins.
-    pub fn edits_configs(&self, plugins: &PluginChanges) -> bool {
+    fn edits_configs(&self, plugins: &PluginChanges) -> bool {
         let mut reconfigured = self.changes.iter().map(|config| &config.plugin);
         // `uncompared` plugins have unknown schemas, so assume that their configurations change.
         !self.uncompared.is_empty() || reconfigured.any(|name| !plugins.removals.contains(name))
@@ -41,16 +41,12 @@ impl ApplyPlan {
         if !edits_configs && !may_delete_configs {
             return ConfigComparison::default();
         }
-        let mut change = ChangeToRehearse {
+        let change = ChangeToRehearse {
             request: self.request.clone(),
             releases: plugins.installs.clone(),
             removals: plugins.removals.clone(),
             accept: plugins.options.policy().accept,
         };
-        // A removal is meant to change the answers, so its findings only warn.
-        if !edits_configs {
-            change.accept_findings();
-        }
         rehearse_if_allowed(ctx, change, &self.report.installs, &plugins.options).await
     }
 }
@@ -84,10 +80,6 @@ impl ChangedReleases {
             installs.push(Install::of(package, current));
         }
         Ok(Self { releases, installs })
-    }
-
-    pub fn has_downgrade(&self) -> bool {
-        self.installs.iter().any(Install::is_downgrade)
     }
 
     pub async fn rehearse(

@@ -226,8 +226,8 @@ fn count_configurations(preview: &RemovePreview) -> Option<usize> {
     is_complete.then_some(ids.len())
 }
 
-/// Builds a removal with the target and rollout policy of the installs. It leaves out `--probe`,
-/// `--accept` and `--on-failure`.
+/// Builds a removal with the target and rollout policy of the installs. It leaves out `--probe`
+/// and `--on-failure`.
 pub fn build_removal(changes: &PluginChanges, plugin: &str) -> RemoveRequest {
     let install = changes.fresh_options().request;
     RemoveRequest {
@@ -239,7 +239,6 @@ pub fn build_removal(changes: &PluginChanges, plugin: &str) -> RemoveRequest {
         target: install.target,
         policy: install.policy.map(|policy| RolloutPolicy {
             probes: Vec::new(),
-            accept: Vec::new(),
             on_failure: String::new(),
             ..policy
         }),

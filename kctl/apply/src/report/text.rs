@@ -11,9 +11,11 @@ use kctl_protocol::plural;
 use kctl_protocol::report::plan::{describe_config, describe_release};
 use kctl_protocol::report::{Mark, Report, ReportDetail, ReportLine};
 
+use kctl_protocol::rehearsal_text::advise_on_change;
+
 use super::DiffOutput;
 use crate::plugin_diff::{DroppedValue, Install, Removal};
-use crate::problem::{PASS_REHEARSAL, ProblemOutput, UNCHANGED};
+use crate::problem::{ProblemOutput, UNCHANGED};
 
 impl DiffOutput {
     /// The report as text. After problems, it ends with `failure_note`, which says what the command
@@ -47,7 +49,7 @@ impl DiffOutput {
                 message,
                 Code::REHEARSAL_FAILED,
             ));
-            report.next.push(PASS_REHEARSAL.to_owned());
+            report.next.push(advise_on_change(&self.rehearsal));
             return report;
         }
         report.lines.extend(self.list_notes(ReportDetail::Full));

@@ -210,6 +210,7 @@ impl EmbeddedMember {
     ) -> Result<Self, Fault> {
         let ports = ports::MemberPorts {
             network,
+            ends_with_command: true,
             ..ports::MemberPorts::default()
         };
         let stop = CancellationToken::new();

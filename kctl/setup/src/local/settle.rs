@@ -180,8 +180,19 @@ pub(crate) async fn wait_until_idle(client: &Client, effect: CommandEffect) -> R
 
 /// Waits for the second part of a plugin's database migrations, which runs only once no old worker
 /// is left.
-pub(crate) async fn wait_for_migrations(gateway: &Kong) {
+pub(crate) async fn wait_for_migrations(client: &Client, gateway: &Kong) {
     if gateway.has_migrations_to_finish() {
+        // The leader does not show a teardown that it defers.
+        let nodes = client.status().await.unwrap_or_default().nodes;
+        let mut conditions = nodes.iter().flat_map(|node| &node.conditions);
+        if !conditions.any(|condition| condition.code == Code::MIGRATIONS_UNFINISHED)
+            && gateway.has_migrations_to_finish()
+        {
+            plain_note!(
+                "the teardown of a migration runs with a later command, once it is due: kctl status --local"
+            );
+            return;
+        }
         // After a rollback, the check finds nothing to finish.
         plain_note!("… checking   the migrations");
     }

@@ -5,7 +5,7 @@
 
 use kctl_apply::change::confirm_and_apply;
 use kctl_client::client::ConfigApi;
-use kctl_client::options::FlowArgs;
+use kctl_client::options::{FlowArgs, name_accepted};
 use kctl_client::output::replace_controls;
 use kctl_client::progress::show_warnings;
 use kctl_client::{CommandContext, CommandOutcome, confirmation};
@@ -97,7 +97,7 @@ async fn apply_request(
         configs: Some(request),
         no_traffic_check: watch.check.no_traffic_check,
         max_watch_ms: watch.check.limit.max_watch_ms,
-        accept: watch.accept.clone(),
+        accept: name_accepted(&watch.accept),
         ..ApplyConfigsRequest::default()
     };
     confirm_and_apply(ctx, apply, flow).await

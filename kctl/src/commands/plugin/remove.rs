@@ -10,7 +10,7 @@ use kctl_client::client::PluginApi;
 use kctl_client::options::{ProgressStyle, value_name};
 use kctl_client::output::{detail, print_to_stderr, render};
 use kctl_client::progress::description::describe;
-use kctl_client::progress::{show_new_lines, show_remarks, show_warnings};
+use kctl_client::progress::{show_new_lines, show_plan, show_remarks, show_warnings};
 use kctl_client::request::{build_policy, choose_request_id, parse_target};
 use kctl_client::{CommandContext, CommandOutcome, confirmation};
 use kctl_install::operation::{finish, plan_to_json};
@@ -59,7 +59,7 @@ pub(crate) async fn run(
         step: value_name(Some(step)),
         configs_gone,
     };
-    let requests: Vec<RemoveRequest> = args.names.iter().map(request).collect();
+    let mut requests: Vec<RemoveRequest> = args.names.iter().map(request).collect();
 
     // If the group uses Konnect, the plan deletes the schemas there before the nodes change.
     // `running` then has the operations of an interrupted run of this command, which only need to
@@ -72,7 +72,12 @@ pub(crate) async fn run(
     }
 
     if needs_confirmation {
-        confirm(ctx, &args, &requests).await?;
+        let effects = confirm(ctx, &args, &requests).await?;
+        for policy in requests.iter_mut().flat_map(|request| &mut request.policy) {
+            policy.accept.extend_from_slice(&effects);
+        }
+    } else if !args.flow.dry_run {
+        rehearse(ctx, &args, &requests).await?;
     }
     let work = remove_all(ctx, &args, id, requests);
     konnect_plan.run_around(Box::pin(work)).await
@@ -157,7 +162,8 @@ async fn print_dry_run(
             preview::describe_removal_until(preview, last_step)
                 + &render(&effect.list_findings(ReportDetail::Full).into())
                 + &steps.unwrap_or_default()
-        })
+        })?;
+    effect.ensure_passed()
 }
 
 async fn print_batch_dry_run(
@@ -178,15 +184,42 @@ async fn print_batch_dry_run(
     ctx.printer
         .print_value(&output, &batch::resource_names(&args.names), || {
             steps + &render(&effect.list_findings(ReportDetail::Full).into())
-        })
+        })?;
+    effect.ensure_passed()
 }
 
-/// Shows what the removals would do, and asks the user to type the names of the plugins.
-async fn confirm(
+/// Shows what clients get without the plugins, and fails if that harms them.
+async fn rehearse(
     ctx: &CommandContext,
     args: &RemovalArgs,
     requests: &[RemoveRequest],
 ) -> CommandOutcome {
+    if args.rollout.watch.no_traffic_check {
+        return Ok(());
+    }
+    let mut previews = Vec::new();
+    for request in requests {
+        let dry_run = RemoveRequest {
+            dry_run: true,
+            ..request.clone()
+        };
+        // The real request reports an error. A retry has no preview, and needs no rehearsal.
+        if let Ok(plan) = ctx.client.unary(PluginApi::remove, dry_run).await {
+            previews.extend(plan.operation.and(plan.preview));
+        }
+    }
+    let effect = RemovalEffect::rehearse(ctx, args, &previews).await;
+    show_plan(args.flow.progress, effect.list_findings(detail()));
+    effect.ensure_passed()
+}
+
+/// Shows what the removals would do, and asks the user to type the names of the plugins. Returns
+/// the values of `--accept` for the effects that this confirms.
+async fn confirm(
+    ctx: &CommandContext,
+    args: &RemovalArgs,
+    requests: &[RemoveRequest],
+) -> CommandOutcome<Vec<String>> {
     let mut previews = Vec::new();
     for request in requests {
         let preview = fetch_preview(ctx, request, args.flow.progress).await?;
@@ -201,7 +234,7 @@ async fn confirm(
     }
     let effect = RemovalEffect::rehearse(ctx, args, &previews).await;
     show_new_lines(effect.list_findings(detail()).into());
-    confirmation::require_typed_word(&args.names.join(" "))
+    effect.confirm(&args.names.join(" "))
 }
 
 /// Sends the removal as a dry run, and prints its warnings. Returns what it would delete.

@@ -3,8 +3,9 @@
 use kctl_client::output::replace_controls;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
+use kctl_protocol::intent::IntendedEffects;
 use kctl_protocol::plural;
-use kctl_protocol::rehearsal::{IntendedEffects, Severity};
+use kctl_protocol::rehearsal::Severity;
 use kctl_protocol::rehearsal_text::accepting_word;
 use kctl_protocol::text::abbreviate;
 use kctl_rehearsal::behaviour::format::SavedKong;

@@ -89,6 +89,7 @@ fn describe_for_planner(change: &ChangeRehearsal) -> GatewayChange {
             .filter_map(|config| build_written_row(change, config))
             .collect(),
         deleted: deletions.map(|config| config.id.clone()).collect(),
+        asked: change.asked.clone(),
         removed: change.request.removed.clone(),
         replaced: change.request.list_coming_plugins(),
         scope_names: change

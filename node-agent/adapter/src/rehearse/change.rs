@@ -10,9 +10,8 @@ use kctl_kong::scratch::rehearsal::{Rehearser, ScratchSide, StartError};
 use kctl_kong::secrets;
 use kctl_kong_config::exchange::RehearsalRequest;
 use kctl_protocol::codes::Code;
-use kctl_protocol::rehearsal::{
-    Difference, DifferenceKind, IntendedEffects, RehearsalReport, Severity,
-};
+use kctl_protocol::intent::IntendedEffects;
+use kctl_protocol::rehearsal::{Difference, DifferenceKind, RehearsalReport, Severity};
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::ChangeRehearsal;
 use kctl_reconcile::wanted::{PreviewedPlugins, ProvenPlugins};

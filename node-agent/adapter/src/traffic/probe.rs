@@ -10,6 +10,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_reconcile::gateway::ProbeOutcome;
 use parking_lot::Mutex;
 use reqwest::Method;
+use reqwest::header::LOCATION;
 
 use super::sampler::Sampler;
 use crate::entities::{PostedConfigWatch, is_posted};
@@ -44,7 +45,7 @@ pub(super) async fn send(
         KongListener::Open(proxy) => request_status(probe, proxy, node.limits.http, sampler).await,
     };
     let verdict = match status {
-        Ok(status) => probe.check(status),
+        Ok((status, location)) => probe.check(status, &location),
         Err(why) => Err(format!("the probe {probe} got no answer: {why}")),
     };
     // If Kong's container is shutting down, a failure is not the release's fault.
@@ -54,12 +55,13 @@ pub(super) async fn send(
     }
 }
 
+/// Returns the status and the header `location` of the response.
 async fn request_status(
     probe: &Probe,
     proxy: Endpoint,
     timeout: Duration,
     sampler: &Mutex<Sampler>,
-) -> Result<u16, String> {
+) -> Result<(u16, String), String> {
     let host = probe.headers.iter().find(|(name, _)| name == "host");
     let proxy = proxy.for_host(host.map_or("", |(_, host)| host));
     let client = proxy.client(timeout, None).map_err(|why| why.message)?;
@@ -79,5 +81,7 @@ async fn request_status(
     })?;
     let status = response.status().as_u16();
     sampler.lock().sent_probes().set_status(&probe.path, status);
-    Ok(status)
+    let location = response.headers().get(LOCATION);
+    let location = location.and_then(|value| value.to_str().ok());
+    Ok((status, location.unwrap_or_default().to_owned()))
 }

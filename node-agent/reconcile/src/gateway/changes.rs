@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use kctl_kong_config::compare::EntityChange;
-use kctl_kong_config::exchange::{KongSnapshot, RehearsalRequest};
+use kctl_kong_config::exchange::{AskedEffects, KongSnapshot, RehearsalRequest};
 use kctl_kong_config::schema::Schema;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::operation_id::OperationId;
@@ -102,6 +102,7 @@ pub struct ChangeRehearsal {
     pub kong: KongSnapshot,
     /// The changes to them that affect requests.
     pub configs: Vec<EntityChange>,
+    pub asked: AskedEffects,
     /// The schemas of the releases that the change installs, by plugin, as far as they are known.
     pub coming_schemas: BTreeMap<String, Schema>,
 }

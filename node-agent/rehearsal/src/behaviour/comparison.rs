@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_protocol::intent::IntendedEffects;
 use kctl_protocol::rehearsal::{
-    Difference, DifferenceKind, IntendedEffects, RehearsalReport, RehearsalTask, Severity,
+    Difference, DifferenceKind, RehearsalReport, RehearsalTask, Severity,
 };
 use serde::Serialize;
 
@@ -109,15 +110,9 @@ fn list_reconfigured(behaviour: &Behaviour, recording: &Recording<'_>) -> BTreeS
 
 /// A difference is only a warning if `--accept` names its kind, or all findings.
 fn rate(kind: DifferenceKind, intended: IntendedEffects) -> Severity {
-    let is_intended = match kind {
-        DifferenceKind::Opened => intended.open,
-        DifferenceKind::Denied => intended.rejections,
-        DifferenceKind::Hang | DifferenceKind::Wait => intended.slower,
-        _ => false,
-    };
-    if is_intended || intended.findings {
-        Severity::Warning
-    } else {
+    if kind.stops(intended) {
         Severity::Failure
+    } else {
+        Severity::Warning
     }
 }

@@ -5,9 +5,9 @@ mod saving;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_protocol::intent::IntendedEffects;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::probe::Probe;
-use kctl_protocol::rehearsal::IntendedEffects;
 use serde_json::{Value, json};
 
 use super::format::{Arguments, Behaviour, SavedKong};

@@ -12,8 +12,8 @@ pub(super) type Assumptions = BTreeSet<Assumption>;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Assumption {
-    /// The stub that plays the upstream sent the reply with this label.
-    Upstream(String),
+    /// The stub that plays the upstream sent such a reply.
+    Upstream { status: u16, label: String },
     /// An earlier 5xx of the stub may have tripped a circuit breaker.
     UpstreamFailedBefore,
     /// The plugin called a service, such as an identity provider, and a stub gave this answer.
@@ -45,7 +45,7 @@ impl Assumption {
     /// A clause for the report, which follows "if".
     pub fn describe(&self) -> String {
         match self {
-            Self::Upstream(label) => format!("the upstream answers {label}"),
+            Self::Upstream { label, .. } => format!("the upstream answers {label}"),
             Self::UpstreamFailedBefore => "the upstream has failed before".into(),
             Self::Service { plugin, answer } => match answer.reply() {
                 Some(reply) => format!("the service of {plugin} answers {}", reply.label),
@@ -60,6 +60,16 @@ impl Assumption {
             Self::ForcedConsumer => "the consumer has no credential".into(),
             Self::InvalidProbe => "the probe's credentials are invalid".into(),
             Self::Unconfigured(plugin) => format!("{plugin} has no other configuration"),
+        }
+    }
+
+    /// Whether it is only that an upstream or a service fails, which every gateway meets.
+    pub fn is_outage(&self) -> bool {
+        match self {
+            Self::Upstream { status, .. } => *status >= 400,
+            Self::UpstreamFailedBefore => true,
+            Self::Service { answer, .. } => answer.reply().is_none_or(|reply| reply.status >= 400),
+            _ => false,
         }
     }
 

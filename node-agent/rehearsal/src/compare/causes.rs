@@ -80,13 +80,18 @@ fn split_by_audience(plan: &RehearsalPlan, findings: Vec<Finding>) -> Vec<Vec<Fi
         let place = finding.place.clone();
         by_place.entry(place).or_default().push(finding);
     }
-    let mut by_audience = BTreeMap::<Option<Audience>, Vec<Finding>>::new();
+    let mut by_audience = BTreeMap::<(bool, Option<Audience>), Vec<Finding>>::new();
     for findings in by_place.into_values() {
         let widest = findings
             .iter()
             .map(|finding| find_audience(plan, finding))
             .min();
-        by_audience.entry(widest).or_default().extend(findings);
+        // Nor must a route on which the change asks for the effect share one with a failure.
+        let fails = findings.iter().any(Finding::is_failure);
+        by_audience
+            .entry((fails, widest))
+            .or_default()
+            .extend(findings);
     }
     by_audience.into_values().collect()
 }

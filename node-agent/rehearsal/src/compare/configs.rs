@@ -1,7 +1,7 @@
 //! Judges the rehearsal of a change of configurations.
 //!
-//! The user expects such a change to alter responses. So only a fault stops it: a new uncaught
-//! error, crash or hang. If the new values have not caused the fault, it is only a warning.
+//! The rule is that for a release. But the code stays the same, so a fault counts only if the new
+//! values have caused it.
 //!
 //! A variant is one of the plan's ordinary requests with some inputs edited, such as a header.
 //! A [`Case`] is a request with its results on both sides, and a [`Round`] is one sending of it.
@@ -9,15 +9,16 @@
 
 use std::collections::BTreeSet;
 
+use kctl_protocol::intent::IntendedEffects;
 use kctl_protocol::name::is_bundled;
-use kctl_protocol::rehearsal::{DifferenceKind, IntendedEffects, RehearsalReport, Severity};
+use kctl_protocol::rehearsal::{DifferenceKind, RehearsalReport, Severity};
 
 use super::findings::{Cause, Change, Finding, Findings, Quote};
 use super::noise::Noise;
 use super::outcome::{End, Outcome};
 use super::secrets::Mask;
 use super::upgrade::{Case, Round};
-use super::{background, errors, examine_runs, has_none_passed, is_cut_short, report, rounds};
+use super::{add_limits, background, errors, examine_runs, report};
 use crate::explore::Variant;
 use crate::plan::{ClientKind, RehearsalPlan};
 use crate::run::{Call, Run};
@@ -54,11 +55,8 @@ pub fn compare_change(
     let suspects = findings.list_suspects(plan);
     let needs_confirmation = findings.needs_confirmation(plan);
     let mask = Mask::new(plan, former.iter().chain(new));
-    let report = RehearsalReport {
-        is_cut_short: is_cut_short(former, new),
-        none_passed: has_none_passed(plan, &plugins, former, new),
-        ..report::condense(findings, plan, &plugins, &mask)
-    };
+    let mut report = report::condense(findings, plan, &plugins, &mask);
+    add_limits(&mut report, plan, &plugins, former, new);
     ChangeVerdict {
         report,
         suspects,
@@ -87,16 +85,10 @@ fn drop_redundant_variants(plan: &RehearsalPlan, findings: &mut Vec<Finding>) {
     });
 }
 
-/// Rates one request's `difference` again, by the milder rules for configurations. The caller has
-/// rated it by the rules for an upgrade.
+/// Adapts the rating and the cause of one request's `difference` to a change of configurations.
 pub(super) fn reconsider(case: &Case<'_>, round: Round<'_>, difference: &mut Change) {
     let former = case.outcome_of(round.former);
     let new = case.outcome_of(round.new);
-    if difference.kind == DifferenceKind::Error && is_deliberate_5xx(case, round) {
-        difference.kind = DifferenceKind::Status;
-        difference.text = rounds::describe_change(former, new);
-        difference.quote = None;
-    }
     let is_no_longer_denied = difference.kind == DifferenceKind::Opened;
     if is_no_longer_denied && has_migrated_credential(case) {
         // The request has the credential that the new configuration asks for, so it should pass.
@@ -108,10 +100,11 @@ pub(super) fn reconsider(case: &Case<'_>, round: Round<'_>, difference: &mut Cha
         // The report groups its lines by `cause`, and each line shows the former and the new
         // status. So group by both. `generalize` treats all statuses of the upstream as one.
         difference.cause = Cause::Replaced(former.generalize(), new.generalize());
+        return;
     }
     // A failure becomes a warning unless the new values cause it, for example by naming a consumer
     // that Kong lacks.
-    let lacks_consumer = difference.is_fault() && round.new.find_absent_consumer().is_some();
+    let lacks_consumer = round.new.find_absent_consumer().is_some();
     if !lacks_consumer && !is_fault_of_new_values(case, difference, new) {
         difference.demote_failure();
     }
@@ -123,20 +116,12 @@ fn has_migrated_credential(case: &Case<'_>) -> bool {
     credentials.any(|credential| credential.holder == ClientKind::Migrated)
 }
 
-/// Whether a plugin has chosen the new 5xx, as `request-termination` does: the client got a status,
-/// and neither a missing consumer nor a new uncaught error explains it.
-fn is_deliberate_5xx(case: &Case<'_>, round: Round<'_>) -> bool {
-    let former_error = case.find_error(round.former).map(errors::locate);
-    let new_error = case.find_error(round.new).map(errors::locate);
-    round.new.status().is_some()
-        && round.new.find_absent_consumer().is_none()
-        && (new_error.is_none() || new_error == former_error)
-}
-
-/// Whether `difference` is an error, a crash or a hang that the new values have caused.
+/// Whether the new values have caused the fault that `difference` describes.
 fn is_fault_of_new_values(case: &Case<'_>, difference: &Change, new: Outcome) -> bool {
-    if difference.is_fault() && matches!(new.end, End::Crashed | End::TimedOut) {
-        // A crash or hang may leave no record of which plugin ran, so blame the changed one.
+    if difference.kind == DifferenceKind::ServerError
+        || matches!(new.end, End::Crashed | End::TimedOut)
+    {
+        // No error names the plugin, so blame the changed one.
         let plugin = case.upgrade.plugin;
         let runs_only_kongs_code = is_bundled(plugin) && !CODE_RUNNERS.contains(&plugin);
         // Configured values are not to blame if Kong's own code breaks on an edited request.

@@ -271,7 +271,11 @@ impl Evidence<'_> {
     }
 
     fn assume_upstream(&self) -> Assumption {
-        Assumption::Upstream(self.case.request.stubs.upstream.label.clone())
+        let reply = &self.case.request.stubs.upstream;
+        Assumption::Upstream {
+            status: reply.status,
+            label: reply.label.clone(),
+        }
     }
 
     /// The plugins that the rehearsal leaves out, and that on the real gateway may run before

@@ -84,10 +84,13 @@ impl Change {
 
     /// For an uncaught error in a timer, or outside of requests.
     pub fn for_background_error(call: &Call, assumptions: Assumptions) -> Self {
-        let kind = DifferenceKind::Error;
         Self {
-            severity: severity::rate(kind, &assumptions, &Assumptions::new()),
-            kind,
+            severity: if severity::proves_error(&assumptions) {
+                Severity::Failure
+            } else {
+                Severity::Warning
+            },
+            kind: DifferenceKind::Error,
             cause: Cause::Error(errors::locate(call)),
             text: if call.is_timer { "in a timer" } else { "" }.into(),
             quote: Some(Quote::Error(call.clone())),
@@ -97,12 +100,15 @@ impl Change {
     }
 
     pub fn is_fault(&self) -> bool {
-        matches!(self.kind, DifferenceKind::Error | DifferenceKind::Hang)
+        matches!(
+            self.kind,
+            DifferenceKind::Error | DifferenceKind::ServerError | DifferenceKind::Hang
+        )
     }
 
-    /// Whether it is an error or a hang, or lets a denied request pass.
+    /// Whether it stops the change, is an error or a hang, or lets a denied request pass.
     pub fn is_alarming(&self) -> bool {
-        self.is_fault() || self.kind == DifferenceKind::Opened
+        self.severity == Severity::Failure || self.is_fault() || self.kind == DifferenceKind::Opened
     }
 
     pub fn demote_failure(&mut self) {
@@ -127,7 +133,7 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    fn is_failure(&self) -> bool {
+    pub fn is_failure(&self) -> bool {
         self.change.severity == Severity::Failure
     }
 
@@ -173,6 +179,10 @@ pub(super) struct Findings {
     pub gaps: BTreeMap<usize, RehearsalGap>,
     /// Outputs that the rehearsal could not see. Their configuration still counts as rehearsed.
     pub remarks: Vec<RehearsalGap>,
+    /// An upstream gets a request that it did not get before.
+    pub changes_upstream: bool,
+    /// See [`kctl_protocol::rehearsal::RehearsalReport::admits_clients`].
+    pub admits_clients: bool,
 }
 
 impl Findings {
@@ -202,6 +212,8 @@ impl Findings {
         self.differences.extend(other.differences);
         self.gaps.extend(other.gaps);
         self.remarks.extend(other.remarks);
+        self.changes_upstream |= other.changes_upstream;
+        self.admits_clients |= other.admits_clients;
     }
 
     /// Whether a second run of the new release has to confirm a finding.
@@ -267,8 +279,11 @@ impl Findings {
     /// Drops the differences in outputs on each route with a failure, which mostly causes them.
     pub fn drop_outputs_beside_failures(&mut self) {
         let failed = BTreeSet::from_iter(self.failures().map(|finding| finding.place.clone()));
-        self.differences
-            .retain(|finding| finding.change.output.is_none() || !failed.contains(&finding.place));
+        self.differences.retain(|finding| {
+            finding.change.output.is_none()
+                || finding.is_failure()
+                || !failed.contains(&finding.place)
+        });
     }
 
     fn failures(&self) -> impl Iterator<Item = &Finding> {
@@ -285,7 +300,7 @@ impl Findings {
             let positions = by_cause.entry(&finding.change.cause).or_default();
             positions.extend(finding.position);
         }
-        let mut suspects = BTreeSet::new();
+        let mut suspects = BTreeSet::from_iter(self.failures().filter_map(|found| found.position));
         for (cause, positions) in by_cause {
             let needed = match cause {
                 Cause::Note(..) | Cause::Replaced(..) if plan.changes_configs() => {

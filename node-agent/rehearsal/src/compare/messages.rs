@@ -60,6 +60,20 @@ pub(super) fn compare(case: &Case<'_>) -> Vec<Change> {
     changes.chain(compare_rate_limit_headers(case)).collect()
 }
 
+/// Whether the upstream now gets another request, or one that it did not get.
+pub(super) fn changes_upstream(case: &Case<'_>) -> bool {
+    case.rounds.iter().any(|round| {
+        if round.new.upstream.is_none() || details::are_identical(round.former, round.new) {
+            return false;
+        }
+        let [former, new] = [round.former, round.new].map(details::split);
+        list_all(&former, &new).into_iter().any(|detail| {
+            detail.receiver == Receiver::Upstream
+                && find_edit(case.upgrade, detail, &former, &new).is_some()
+        })
+    })
+}
+
 /// Compares headers such as `ratelimit-remaining`. They are predictable only in a series, which
 /// repeats a request from empty counters, and only if all runs of the former release agree on them.
 fn compare_rate_limit_headers(case: &Case<'_>) -> Option<Change> {

@@ -7,7 +7,7 @@
 //! outputs of a channel, and exists only if the release uses that channel.
 
 use kctl_protocol::plural;
-use kctl_protocol::rehearsal::DifferenceKind;
+use kctl_protocol::rehearsal::{DifferenceKind, Severity};
 
 use super::findings::{Cause, Change, Quote};
 use super::messages::{self, Edit};
@@ -126,6 +126,12 @@ impl Comparison<'_> {
             // line, and all shorter ones another.
             cause: Cause::Note(format!("wait {}", new > former), None),
             output: Some(seconds),
+            // The caller decides whether a longer wait is harm.
+            severity: if new.unwrap_or_default() - former.unwrap_or_default() >= LONG_WAIT_SECONDS {
+                Severity::Warning
+            } else {
+                Severity::Note
+            },
             ..Change::note(DifferenceKind::Wait, text, None)
         })
     }

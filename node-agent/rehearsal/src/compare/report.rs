@@ -49,6 +49,8 @@ pub(super) fn condense(
         differences,
         omitted,
         gaps,
+        spares_upstreams: !findings.changes_upstream,
+        admits_clients: findings.admits_clients,
         ..RehearsalReport::default()
     }
 }

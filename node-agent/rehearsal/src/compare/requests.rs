@@ -8,7 +8,7 @@
 use super::findings::{Change, Findings};
 use super::history::History;
 use super::upgrade::{Case, Upgrade};
-use super::{gaps, rounds};
+use super::{gaps, messages, rounds, severity};
 
 pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
     let mut history = History::default();
@@ -25,6 +25,10 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
             continue;
         }
         let bypassed = as_sent.bypass();
+        let mut cases = std::iter::once(&as_sent).chain(&bypassed);
+        findings.changes_upstream =
+            findings.changes_upstream || cases.any(messages::changes_upstream);
+        findings.admits_clients |= as_sent.is_opened() && severity::is_meant_to_pass(&as_sent);
         for change in rounds::compare(&as_sent, &mut history) {
             findings.add_for_request(&as_sent, change);
         }

@@ -45,6 +45,11 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
         for change in &mut changes {
             let assumptions = history.assume(case, round, Aspect::Answer);
             change.assumptions.extend(assumptions);
+            if change.severity == Severity::Warning {
+                let denials = &history.former_denials;
+                change.severity =
+                    severity::rate(case, round, change.kind, &change.assumptions, denials);
+            }
         }
     }
 
@@ -71,7 +76,6 @@ fn compare_outcomes(case: &Case<'_>, history: &mut History) -> Vec<Change> {
                 _ => of_new.clone(),
             };
             let mut change = build_change(case, round, kind, assumptions, history);
-            // `build_change` rates a new release. Milder rules apply to new configurations.
             if case.upgrade.plan.changes_configs() {
                 configs::reconsider(case, round, &mut change);
             }
@@ -131,20 +135,31 @@ fn list_kinds(case: &Case<'_>, round: Round<'_>, assumptions: &Assumptions) -> V
     if case.is_denied(round.former) && new.has_passed {
         kinds.push(DifferenceKind::Opened);
     }
+    let is_refused = |exchange| case.outcome_of(exchange).is_rejected() || case.is_denied(exchange);
     let is_certain = assumptions.is_empty();
     if new.is_worse_than(former) || (is_certain && throws_where_former_may_work(case, round)) {
         kinds.push(match new.end {
             End::TimedOut if !new.has_thrown => DifferenceKind::Hang,
+            _ if is_chosen_5xx(case, round) => DifferenceKind::ServerError,
             _ => DifferenceKind::Error,
         });
-    } else if new.is_rejected() && !former.is_rejected() && !former.is_failure() {
-        // Despite its name, this kind covers every new 4xx.
+    } else if is_refused(round.new) && !is_refused(round.former) && !former.is_failure() {
         kinds.push(DifferenceKind::Denied);
     }
     if kinds.is_empty() && former != new {
         kinds.push(DifferenceKind::Status);
     }
     kinds
+}
+
+/// Whether a plugin has chosen the new 5xx, as `request-termination` does: the client got a status,
+/// and neither a missing consumer nor a new uncaught error explains it.
+fn is_chosen_5xx(case: &Case<'_>, round: Round<'_>) -> bool {
+    let former_error = case.find_error(round.former).map(errors::locate);
+    let new_error = case.find_error(round.new).map(errors::locate);
+    round.new.status().is_some()
+        && round.new.find_absent_consumer().is_none()
+        && (new_error.is_none() || new_error == former_error)
 }
 
 /// Whether the new release throws an error that the former never threw, while the former's result
@@ -193,11 +208,8 @@ pub(super) fn build_change(
     let severity = if kind == DifferenceKind::Status && former.has_passed == new.has_passed {
         // Such as 401 → 403: the upstream gets the same requests as before.
         Severity::Note
-    } else if severity::is_acceptable(case, kind, new) {
-        // The user may want this change, for example by `--accept`.
-        Severity::Warning
     } else {
-        severity::rate(kind, &assumptions, &history.former_denials)
+        severity::rate(case, round, kind, &assumptions, &history.former_denials)
     };
     let quote = match kind {
         DifferenceKind::Error => quote_error(case, round.new),
@@ -244,7 +256,7 @@ fn quote_error(case: &Case<'_>, exchange: &Exchange) -> Option<Quote> {
     case.find_error(exchange).cloned().map(Quote::Error)
 }
 
-pub(super) fn describe_change(former: Outcome, new: Outcome) -> String {
+fn describe_change(former: Outcome, new: Outcome) -> String {
     if former.end != new.end {
         format!("{former} → {new}")
     } else if former.has_passed == new.has_passed && former.has_thrown {

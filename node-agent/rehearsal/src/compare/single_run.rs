@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kctl_protocol::rehearsal::{Difference, DifferenceKind, IntendedEffects};
+use kctl_protocol::intent::IntendedEffects;
+use kctl_protocol::rehearsal::{Difference, DifferenceKind};
 
 use super::evidence::Aspect;
 use super::findings::{Change, Findings};

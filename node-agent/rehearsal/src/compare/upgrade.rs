@@ -6,24 +6,14 @@
 
 use std::collections::BTreeSet;
 
-use kctl_protocol::rehearsal::IntendedEffects;
+use kctl_protocol::intent::{Effect, IntendedEffects, is_login_redirect};
 
 use super::evidence::Aspect;
 use super::noise::Noise;
 use super::outcome::Outcome;
 use super::{ROUNDS, errors};
 use crate::plan::{PlannedRequest, PlannedRoute, RehearsalPlan};
-use crate::run::{Call, ClientResponse, Exchange, Run};
-
-/// A redirect to an address with one of these words denies a request, as a 401 does.
-const LOGIN_WORDS: [&str; 6] = [
-    "login",
-    "signin",
-    "sign-in",
-    "authorize",
-    "client_id=",
-    "samlrequest=",
-];
+use crate::run::{Call, Exchange, Run};
 
 /// The change of one plugin's release or configurations, with one run of each side to compare.
 pub(super) struct Upgrade<'a> {
@@ -171,6 +161,12 @@ impl<'a> Case<'a> {
             .any(|round| self.outcome_of(round.former) != self.outcome_of(round.new))
     }
 
+    /// Whether a request that was denied now passes.
+    pub fn is_opened(&self) -> bool {
+        let mut rounds = self.rounds.iter();
+        rounds.any(|round| self.is_denied(round.former) && self.outcome_of(round.new).has_passed)
+    }
+
     /// The part of `exchange` to report: its uncaught error, or else its answer.
     pub fn find_aspect<'e>(&self, exchange: &'e Exchange) -> Aspect<'e> {
         self.find_error(exchange)
@@ -179,24 +175,26 @@ impl<'a> Case<'a> {
 
     /// Whether Kong itself answered 401 or 403, or sent the client to a login.
     pub fn is_denied(&self, exchange: &Exchange) -> bool {
-        match &exchange.answer {
-            ClientResponse::Response {
-                status: 302 | 303 | 307,
-                message,
-            } if exchange.upstream.is_none() => {
-                let mut headers = message.headers.iter();
-                headers.any(|(name, value)| name == "location" && self.is_login(value))
-            }
-            _ => self.outcome_of(exchange).is_denied(),
-        }
+        let is_sent_to_login = exchange.status().is_some_and(|status| {
+            is_login_redirect(status, exchange.location(), &self.request.head.path)
+        });
+        (is_sent_to_login && exchange.upstream.is_none()) || self.outcome_of(exchange).is_denied()
     }
 
-    fn is_login(&self, location: &str) -> bool {
-        let location = location.to_lowercase();
-        // A redirect to HTTPS repeats the request's own path.
-        let path = self.request.head.path.to_lowercase();
-        LOGIN_WORDS
-            .into_iter()
-            .any(|word| location.contains(word) && !path.contains(word))
+    /// The effects that the user has accepted, and those that the change asks of the plugin that
+    /// denies the request before or after it.
+    pub fn find_intent(&self, round: Round<'_>) -> IntendedEffects {
+        let asked = self.route.iter().flat_map(|route| &route.asked);
+        asked
+            .filter(|(plugin, effect)| {
+                let denied = match effect {
+                    Effect::Opening => round.former,
+                    _ => round.new,
+                };
+                denied.answered_by().is_none_or(|denier| denier == plugin)
+            })
+            .fold(self.upgrade.intended, |intent, (_, effect)| {
+                intent.with(*effect)
+            })
     }
 }

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use kctl_kong_config::effective::{self, effective};
+use kctl_kong_config::exchange::AskedEffects;
 use kctl_kong_config::secret::is_vault_reference;
 use kctl_kong_config::{Scope, unknown_fields};
 use kctl_protocol::codes::Code;
@@ -46,6 +47,7 @@ pub struct ConfigCatalog {
     pub env_vaults: Vec<Value>,
     /// See [`GatewayChange::scope_names`].
     pub scope_names: BTreeMap<Scope, Scope>,
+    pub asked: AskedEffects,
 }
 
 impl ConfigCatalog {

@@ -223,6 +223,10 @@ impl Contents {
             label: route.label.clone(),
             plugins: former.union(&new).cloned().collect(),
             added: new.difference(&former).cloned().collect(),
+            asked: configs
+                .iter()
+                .filter_map(|config| Some((config.plugin.clone(), *catalog.asked.get(&config.id)?)))
+                .collect(),
             left_out,
             has_lost_captures: route.has_lost_captures,
         }

@@ -132,6 +132,7 @@ impl Questions {
             request,
             kong,
             configs,
+            asked: answer.asked.clone(),
             coming_schemas,
         };
         Ok((answer, Some(change)))

@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_protocol::codes::Code;
 
 use super::pending::LiveConfigs;
-use super::{ConfigAnswer, ConfigSet, KongSnapshot, Question, misspelt, set};
+use super::{ConfigAnswer, ConfigSet, KongSnapshot, Question, asked, misspelt, set};
 use crate::PackedJson;
 use crate::compare::{Action, ComparisonInput, ConfigComparison, EntityChange, compare};
 use crate::defaults;
@@ -132,6 +132,7 @@ impl Question {
         }
 
         ConfigAnswer {
+            asked: asked::list(&self.request, &comparison.changes, &kong.rows),
             comparison,
             set,
             unknown_secrets: self.find_unknown_secrets(kong),

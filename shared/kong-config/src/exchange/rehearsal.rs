@@ -5,15 +5,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kctl_protocol::intent::IntendedEffects;
 use kctl_protocol::name::PluginName;
-use kctl_protocol::rehearsal::IntendedEffects;
 use kctl_protocol::spec::{ReleaseRef, SignaturePolicy};
 use serde::{Deserialize, Serialize};
 
 /// What the agent must know about the change, besides its edits of configurations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RehearsalRequest {
-    /// The effects that the user has accepted with `--accept`. They do not fail the rehearsal.
+    /// The effects that the user has accepted with `--accept`.
     pub intended: IntendedEffects,
     /// The plugins that the change removes, with all their configurations.
     pub removed: BTreeSet<PluginName>,

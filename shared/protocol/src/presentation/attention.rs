@@ -6,7 +6,6 @@
 //! plugins that kctl does not manage are listed separately, as [`UnmanagedPlugin`]s.
 
 mod changes;
-mod denials;
 mod disks;
 mod find;
 mod remedy;
@@ -132,6 +131,7 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
     // The same holds for a change that has stopped halfway.
     items.extend(changes::find_incomplete(&view.changes));
     items.extend(changes::find_waiting(view));
+    items.extend(changes::find_automatic_undos(&view.changes));
 
     let mut problems = merge_across_nodes(without_consequences(&items));
     problems.sort_by_key(|problem| (problem.first_item.urgency(), Reverse(problem.nodes.len())));

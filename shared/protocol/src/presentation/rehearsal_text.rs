@@ -13,10 +13,10 @@ mod tests;
 mod view;
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 
 use crate::codes::Code;
-use crate::name::PluginName;
-use crate::proto::v1::OperationView;
+use crate::proto::v1::{OperationView, RehearsalView};
 use crate::rehearsal::{DifferenceKind, RehearsalReport, Severity};
 use crate::spec::Failure;
 
@@ -24,24 +24,41 @@ pub use self::change::{describe_rehearsed_change, is_among, summarize_change};
 pub use self::findings::{PROMPT, list_findings, list_upgrade_findings};
 pub use self::summary::{describe_outcome, describe_warnings, qualify_success, summarize};
 
-/// The failure with which the report stops the upgrade, if it does.
-pub fn describe_failure(plugin: &PluginName, report: &RehearsalReport) -> Option<Failure> {
+/// The failure with which the report stops the change, if it does. `subject` is a plugin, or
+/// `the change`.
+pub fn describe_failure(subject: impl Display, report: &RehearsalReport) -> Option<Failure> {
     let first = report.failures().next()?;
     let effects = report.failures().map(|found| accepting_word(found.kind));
     let advice = advise(effects.collect());
-    let message = format!("{plugin} failed its rehearsal: {first}. {advice}");
+    let message = format!("{subject} failed its rehearsal: {first}. {advice}");
     Some(Failure::new(Code::REHEARSAL_FAILED, message))
 }
 
 /// What the user can do about the failed rehearsals of one command.
 pub fn advise_on_failures(operations: &[OperationView]) -> String {
-    let effects = operations
-        .iter()
-        .flat_map(|operation| &operation.rehearsal)
-        .flat_map(|rehearsal| &rehearsal.differences)
+    let rehearsals = operations.iter().flat_map(|operation| &operation.rehearsal);
+    advise(list_failed_effects(rehearsals))
+}
+
+/// The same for the rehearsal of a whole change.
+pub fn advise_on_change(rehearsal: &Option<RehearsalView>) -> String {
+    match list_failed_effects(rehearsal) {
+        Some(effects) => {
+            let effects = Vec::from_iter(effects).join(",");
+            format!("correct the change; if that is intended, add --accept {effects}")
+        }
+        None => "correct the change; to make it anyway, add --accept rehearsal".to_owned(),
+    }
+}
+
+fn list_failed_effects<'a>(
+    rehearsals: impl IntoIterator<Item = &'a RehearsalView>,
+) -> Option<BTreeSet<&'static str>> {
+    let differences = rehearsals.into_iter().flat_map(|own| &own.differences);
+    differences
         .filter(|difference| difference.severity == Severity::Failure)
-        .map(|failure| DifferenceKind::parse(&failure.kind).and_then(accepting_word));
-    advise(effects.collect())
+        .map(|failure| DifferenceKind::parse(&failure.kind).and_then(accepting_word))
+        .collect()
 }
 
 /// `effects` are the values of `--accept` that together allow all failures. It is `None` if some
@@ -52,16 +69,24 @@ fn advise(effects: Option<BTreeSet<&str>>) -> String {
             let effects = Vec::from_iter(effects).join(",");
             format!("If that is intended, add --accept {effects}")
         }
-        None => "To install it anyway, add --accept rehearsal".to_owned(),
+        None => "To go on anyway, add --accept rehearsal".to_owned(),
     }
 }
 
 /// The value of `--accept` that allows this kind of difference.
 pub fn accepting_word(kind: DifferenceKind) -> Option<&'static str> {
-    match kind {
-        DifferenceKind::Opened => Some("open"),
-        DifferenceKind::Denied => Some("4xx"),
-        DifferenceKind::Hang | DifferenceKind::Wait => Some("slower"),
-        _ => None,
+    kind.effect()?.accepting_word()
+}
+
+/// The values of `--accept` that a person gives by confirming a change after these findings. `None`
+/// if no such value allows one of its failures.
+pub fn list_confirmed_effects(rehearsal: &RehearsalView) -> Option<BTreeSet<&'static str>> {
+    let mut effects = list_failed_effects([rehearsal])?;
+    for difference in &rehearsal.differences {
+        // An effect that rests on invented parts is too vague to turn its watch off.
+        if difference.severity == Severity::Warning && difference.assumptions.is_empty() {
+            effects.extend(DifferenceKind::parse(&difference.kind).and_then(accepting_word));
+        }
     }
+    Some(effects)
 }

@@ -9,6 +9,7 @@ use tonic::codegen::http::{HeaderName, HeaderValue};
 
 use crate::codes::Code;
 use crate::fault::Fault;
+use crate::intent::is_login_redirect;
 
 /// Most bytes of path and headers; nginx accepts no longer line by default.
 const MAX_BYTES: usize = 8 << 10;
@@ -21,7 +22,7 @@ pub struct Probe {
     pub path: String,
     /// Including `host`, if one was given.
     pub headers: Vec<(String, String)>,
-    /// The expected status. `None` accepts any 2xx or 3xx.
+    /// The expected status. `None` accepts any 2xx or 3xx, except a redirect to a login.
     pub status: Option<u16>,
     /// In the members' files: the whole probe, encrypted. The other fields are then redacted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -77,14 +78,17 @@ impl Probe {
         })
     }
 
-    /// Checks the status of Kong's response.
+    /// Checks the status of Kong's response, and its header `location`, which may be empty.
     ///
     /// # Errors
     /// A sentence if `status` is not the expected one.
-    pub fn check(&self, status: u16) -> Result<(), String> {
+    pub fn check(&self, status: u16, location: &str) -> Result<(), String> {
         let expected = match self.status {
             Some(expected) if expected != status => expected.to_string(),
             None if !(200..400).contains(&status) => "2xx or 3xx".into(),
+            None if is_login_redirect(status, location, &self.path) => {
+                return Err(format!("the probe {self} was sent to a login ({status})"));
+            }
             _ => return Ok(()),
         };
         Err(format!(
@@ -159,9 +163,13 @@ mod tests {
     #[test]
     fn messages_have_no_credentials() {
         let probe = Probe::parse("/a?key=sesame", "", &["apikey: sesame".into()], 0).unwrap();
-        assert_eq!(probe.check(302), Ok(()));
+        assert_eq!(probe.check(302, "https://shop/a"), Ok(()));
         assert_eq!(
-            probe.check(404).unwrap_err(),
+            probe.check(302, "/login?key=sesame").unwrap_err(),
+            "the probe GET /a was sent to a login (302)"
+        );
+        assert_eq!(
+            probe.check(404, "").unwrap_err(),
             "the probe GET /a got status 404, not 2xx or 3xx"
         );
         assert_eq!(format!("{probe:?}"), "GET /a");

@@ -7,6 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::intent::{Effect, IntendedEffects};
 use crate::probe::Probe;
 use crate::word_enum;
 
@@ -16,20 +17,6 @@ pub struct RehearsalTask {
     /// The user's own test requests, from `--probe`.
     pub probes: Vec<Probe>,
     pub intended: IntendedEffects,
-}
-
-/// The effects that the user has named with `--accept`. They fail no rehearsal.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IntendedEffects {
-    /// Denied requests may pass.
-    pub open: bool,
-    /// The user's test requests may be denied.
-    pub rejections: bool,
-    /// Requests may exceed the rehearsal's time limit.
-    pub slower: bool,
-    /// No finding of the rehearsal stops the upgrade.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub findings: bool,
 }
 
 /// The result for one plugin. It has names, but no values of headers, bodies or configurations.
@@ -55,6 +42,12 @@ pub struct RehearsalReport {
     /// Both releases denied or failed every request, so their real work was not compared.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub none_passed: bool,
+    /// Everything was tested, and the upstreams get the same requests as before.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spares_upstreams: bool,
+    /// A client that was denied now passes with a credential that the configuration names.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub admits_clients: bool,
 }
 
 /// The lines of code that the new release adds, changes or removes, and which of them ran.
@@ -103,7 +96,24 @@ impl RehearsalReport {
         }
     }
 
-    /// The differences that stop the upgrade.
+    /// The effects that it has shown to be what the configurations ask for.
+    pub fn intent(&self) -> IntendedEffects {
+        IntendedEffects {
+            open: self.admits_clients,
+            ..IntendedEffects::default()
+        }
+    }
+
+    /// Turns the failures into warnings that `intended` allows.
+    pub fn accept(&mut self, intended: IntendedEffects) {
+        for difference in &mut self.differences {
+            if difference.severity == Severity::Failure && !difference.kind.stops(intended) {
+                difference.severity = Severity::Warning;
+            }
+        }
+    }
+
+    /// The differences that stop the change.
     pub fn failures(&self) -> impl Iterator<Item = &Difference> {
         self.differences
             .iter()
@@ -174,16 +184,18 @@ word_enum! {
 word_enum! {
     #[derive(PartialOrd, Ord, Serialize, Deserialize)]
     pub enum DifferenceKind {
-        /// A denied request now passes. `--accept open` allows it.
+        /// A denied request now passes.
         Opened = "opened",
-        /// A new uncaught error, crash or 5xx.
+        /// A new uncaught error, crash or incomplete response.
         Error = "error",
-        /// A request gets no answer in time. `--accept slower` allows it.
+        /// A new 5xx that a plugin has chosen.
+        ServerError = "5xx",
+        /// A request gets no answer in time.
         Hang = "hang",
-        /// A request that passed is now denied. `--accept 4xx` allows it.
+        /// A request that passed now gets a 4xx, or a redirect to a login.
         Denied = "denied",
         Status = "status",
-        /// The plugin sleeps much longer or shorter. `--accept slower` allows it.
+        /// The plugin sleeps much longer or shorter.
         Wait = "wait",
         /// The plugin has another place among the plugins of a route.
         Order = "order",
@@ -193,6 +205,30 @@ word_enum! {
         Body = "body",
         /// What the plugin sends to services, writes to shared dictionaries or logs.
         Output = "output",
+    }
+}
+
+impl DifferenceKind {
+    /// What such a difference may do to clients.
+    pub fn effect(self) -> Option<Effect> {
+        match self {
+            Self::Opened => Some(Effect::Opening),
+            Self::Error => Some(Effect::Fault),
+            Self::ServerError => Some(Effect::ServerErrors),
+            Self::Hang | Self::Wait => Some(Effect::Slowness),
+            Self::Denied => Some(Effect::LockOut),
+            Self::Status
+            | Self::Order
+            | Self::Target
+            | Self::Header
+            | Self::Body
+            | Self::Output => None,
+        }
+    }
+
+    /// Whether such a difference stops a change, once it is known to count.
+    pub fn stops(self, intended: IntendedEffects) -> bool {
+        !intended.findings && self.effect().is_none_or(|effect| intended.stops(effect))
     }
 }
 

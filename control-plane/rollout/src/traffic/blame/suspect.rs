@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_protocol::intent::Effect;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::routes::RouteKey;
 use kctl_protocol::time::Timestamp;
@@ -119,6 +120,10 @@ impl<'a> Suspect<'a> {
             Fate::Gone(at) => Some(at),
             Fate::IsJudged | Fate::Stays | Fate::GoesBack => None,
         }
+    }
+
+    pub fn may_intend(&self, effect: Effect) -> bool {
+        !self.part.intent().stops(effect) || self.part.asks_in_places(effect)
     }
 
     fn has_plugin(&self, plugin: &str) -> bool {

@@ -7,12 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_protocol::intent::IntendedEffects;
 use kctl_protocol::routes::Span;
-use kctl_protocol::spec::Purpose;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::changes::effects::{self, ChangePart, PartEffect};
 use kctl_state::state::model::{ClusterState, Group};
-use kctl_state::state::operation::{OperationKind, StepKind};
+use kctl_state::state::operation::StepKind;
 
 use crate::route_watches::part_key;
 use crate::route_watches::recent::RecentPart;
@@ -199,27 +199,11 @@ impl Cause<'_> {
 
     /// Whether a person may have made the change for this very effect.
     fn may_intend(&self, harm: Harm) -> bool {
-        // No value of `--accept` allows crashes, throws or 5xx: they are never intended.
-        let Some(option) = harm.accept_option() else {
-            return false;
-        };
-        match self.recent.part {
-            // An undo restores the former behaviour, whatever that was.
-            _ if self.fate != Fate::Lasts => true,
-            ChangePart::Release(operation) => {
-                let goes_back =
-                    matches!(operation.policy.purpose, Purpose::Return | Purpose::Rescue);
-                // Removing a plugin may be meant to admit or deny clients, never to slow them down.
-                let fits_removal =
-                    operation.kind == OperationKind::Remove && harm != Harm::Slowness;
-                operation.policy.accept.contains(&option) || goes_back || fits_removal
-            }
-            // Users often edit configurations to admit or deny clients. Denials count as harm only
-            // if the revision is checked for them.
-            ChangePart::Configs(revision) => {
-                harm == Harm::Admissions || (harm == Harm::Rejections && !revision.checks_denials())
-            }
+        let mut intent = self.recent.part.intent();
+        if self.fate != Fate::Lasts {
+            intent = intent | IntendedEffects::of_undo();
         }
+        !intent.stops(harm.effect()) || self.recent.part.asks_in_places(harm.effect())
     }
 
     /// Whether the route still gave a usual answer after all workers had this change.
@@ -247,31 +231,17 @@ impl Cause<'_> {
             .any(|other| other.recent.part.began_at() == undone_start)
     }
 
-    /// Whether it is a release that may send a rarely used route to a wrong upstream. On a busier
-    /// route, the rollout would have found that, by comparing nodes with and without the release.
+    /// Whether it may send a rarely used route to a wrong upstream. On a busier route, its watch
+    /// would have found that.
     fn may_misdirect(&self, turn: &Turn) -> bool {
-        let ChangePart::Release(operation) = self.recent.part else {
-            return false;
-        };
-        let is_new_code = operation.kind != OperationKind::Remove && self.fate == Fate::Lasts;
+        let may_reach_upstream = !self.recent.part.spares_upstreams() && self.fate == Fate::Lasts;
         let pause_before_harm_ms = turn.began.end().since(*turn.began.start());
         let is_rare = pause_before_harm_ms >= RARE_PAUSE_MS;
-        is_new_code && is_rare && !self.has_served_well(turn)
+        may_reach_upstream && is_rare && !self.has_served_well(turn)
     }
 
     fn shares_plugin_with(&self, other: &Self) -> bool {
         !self.plugins.is_disjoint(&other.plugins)
-    }
-
-    /// Whether the traffic check right after this change has already found this harm.
-    fn was_found_to_cause(&self, harm: Harm) -> bool {
-        let ChangePart::Configs(revision) = self.recent.part else {
-            return false;
-        };
-        harm == Harm::Rejections
-            && revision
-                .outcome()
-                .is_some_and(|outcome| outcome.denials.is_some())
     }
 }
 
@@ -288,12 +258,11 @@ pub(super) fn blame<'c, 'a>(candidates: &[&'c Cause<'a>], turn: &Turn) -> Option
     if suspects.iter().any(|other| other.may_intend(turn.harm)) {
         return None;
     }
-    let mut suspects = suspects.into_iter();
     let cause = match turn.harm {
-        Harm::UpstreamErrors => suspects.rfind(|other| other.may_misdirect(turn))?,
-        harm => suspects
-            .find(|other| other.was_found_to_cause(harm))
-            .unwrap_or(last),
+        Harm::UpstreamErrors => suspects
+            .into_iter()
+            .rfind(|other| other.may_misdirect(turn))?,
+        _ => last,
     };
 
     let may_be_fixed = candidates

@@ -14,7 +14,6 @@ use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::routes::{LaterReport, RouteCounts, RouteKey, RouteTrail, Span};
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::changes::effects::ChangePart;
-use kctl_state::state::configs::Denials;
 use kctl_state::state::model::ClusterState;
 
 use super::causes::{self, Cause};
@@ -44,16 +43,6 @@ pub struct RouteHarm<'a> {
     pub nodes: BTreeSet<&'a NodeId>,
 }
 
-impl RouteHarm<'_> {
-    /// The number of the revision, if it locks clients out: they get 4xx in place of successes.
-    pub fn denying_revision(&self) -> Option<u32> {
-        match (self.part, self.turn.harm) {
-            (ChangePart::Configs(revision), Harm::Rejections) => Some(revision.number),
-            _ => None,
-        }
-    }
-}
-
 /// Each node's trail of one route or pool.
 type NodeTrails<'a> = Vec<(NodeTraffic<'a>, &'a RouteTrail)>;
 
@@ -74,12 +63,7 @@ pub fn find_in_group<'a>(
     group: &GroupName,
     now: Timestamp,
 ) -> Vec<RouteHarm<'a>> {
-    let reports: Vec<_> = state
-        .nodes_of(group)
-        .filter_map(|(node, _)| Some((find_report(fleet, node)?, NodeTraffic::of(fleet, node)?)))
-        .filter(|(report, _)| report.usual.answers() > 0 || !report.trails.is_empty())
-        .filter(|(_, traffic)| fleet.is_kong_running(traffic.node, now))
-        .collect();
+    let reports = list_reports(state, fleet, group, now);
     let routes = list_suspected_routes(&reports);
     // The nodes of a group get the same changes, so any one of them serves to list those.
     let Some((traffic, _)) = routes.iter().flatten().next() else {
@@ -115,6 +99,21 @@ pub fn find_in_group<'a>(
         found.retain(|harm| harm.turn.harm != Harm::UpstreamErrors);
     }
     merge_routes(found)
+}
+
+/// The reports of the group's running nodes that have traffic.
+pub(super) fn list_reports<'a>(
+    state: &'a ClusterState,
+    fleet: &'a Fleet,
+    group: &GroupName,
+    now: Timestamp,
+) -> Vec<(&'a LaterReport, NodeTraffic<'a>)> {
+    state
+        .nodes_of(group)
+        .filter_map(|(node, _)| Some((find_report(fleet, node)?, NodeTraffic::of(fleet, node)?)))
+        .filter(|(report, _)| report.usual.answers() > 0 || !report.trails.is_empty())
+        .filter(|(_, traffic)| fleet.is_kong_running(traffic.node, now))
+        .collect()
 }
 
 /// Keeps the earliest harm of each kind and part, with the nodes and the places of all.
@@ -172,28 +171,8 @@ pub fn find_caused_by<'a>(
         .collect()
 }
 
-/// Finds the group's revisions that lock clients out now, by their numbers.
-pub fn find_denials(
-    state: &ClusterState,
-    fleet: &Fleet,
-    group: &GroupName,
-    now: Timestamp,
-) -> BTreeMap<u32, Denials> {
-    let mut denials = BTreeMap::new();
-    for harm in find_caused_by(state, fleet, group, now) {
-        if let Some(revision) = harm.denying_revision() {
-            let found = Denials {
-                figures: harm.turn.figures,
-                ..Denials::default()
-            };
-            denials.insert(revision, found);
-        }
-    }
-    denials
-}
-
 /// Collects the trails of each route that enough nodes suspect.
-fn list_suspected_routes<'a>(
+pub(super) fn list_suspected_routes<'a>(
     reports: &[(&'a LaterReport, NodeTraffic<'a>)],
 ) -> Vec<NodeTrails<'a>> {
     let mut suspicions = BTreeMap::<RouteKey, usize>::new();

@@ -15,6 +15,7 @@ use kctl_state::state::model::ClusterState;
 use super::{NodeTraffic, QUIET_MS};
 use crate::traffic::verdict;
 use crate::traffic::verdict::finding::{Certainty, Harm, Patience, TrafficFinding};
+use crate::traffic::verdict::routes::TestedRequests;
 use crate::traffic::{lua_errors, reverts};
 
 /// How long peers get to show the same error.
@@ -82,7 +83,7 @@ impl NodeTraffic<'_> {
             // A mere suspicion extends the watch only briefly, up to `WATCH_MS`.
             patience: Patience::OfNode,
             // This field is only for a rise of 4xx.
-            lockout: None,
+            tested: TestedRequests::Node,
             figures,
         })
     }

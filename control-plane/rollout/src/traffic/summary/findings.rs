@@ -33,7 +33,9 @@ impl Exposure {
             (Self::Routes(counts), Harm::ServerErrors | Harm::UpstreamErrors) => {
                 counts.server_errors > 0
             }
-            (Self::Routes(counts), Harm::Rejections) => counts.client_errors > 0,
+            (Self::Routes(counts), Harm::Rejections | Harm::LockOut) => {
+                counts.client_errors > 0 || counts.redirects > 0
+            }
             // `Admissions` are successes where a route used to answer 401 or 403.
             (Self::Routes(counts), Harm::Admissions | Harm::Slowness) => counts.answers() > 0,
         }
@@ -42,6 +44,7 @@ impl Exposure {
 
 pub(super) struct ReportedFinding<'a> {
     node: &'a str,
+    has_peers: bool,
     pub finding: &'a TrafficFinding,
 }
 
@@ -54,8 +57,11 @@ pub(super) fn select_findings<'a>(
     for node in nodes {
         for finding in &node.findings {
             if is_worth_reporting(finding, exposure) {
-                let node = node.traffic.node.as_str();
-                selected.push(ReportedFinding { node, finding });
+                selected.push(ReportedFinding {
+                    node: node.traffic.node.as_str(),
+                    has_peers: node.has_peers,
+                    finding,
+                });
             }
         }
     }
@@ -71,6 +77,10 @@ fn is_worth_reporting(finding: &TrafficFinding, exposure: Exposure) -> bool {
     if finding.harm == Harm::Slowness && finding.is_suspected() {
         return finding.awaits_route();
     }
+    // A lock-out repeats the figures of its rejections.
+    if finding.harm == Harm::LockOut {
+        return finding.is_clear();
+    }
     finding.is_clear() || exposure.may_cause(finding.harm)
 }
 
@@ -80,7 +90,12 @@ impl ReportedFinding<'_> {
     pub fn add_to(&self, summary: &mut TrafficSummary, exposure: Exposure) {
         let is_minor = match (self.finding.harm, exposure) {
             (Harm::Rejections, Exposure::Routes(counts)) => {
-                Share::new(counts.client_errors.into(), counts.answers()).ratio() < DRASTIC
+                Share::new(
+                    u64::from(counts.client_errors) + u64::from(counts.redirects),
+                    counts.answers(),
+                )
+                .ratio()
+                    < DRASTIC
             }
             _ => false,
         };
@@ -104,6 +119,9 @@ impl ReportedFinding<'_> {
             }
             (Certainty::Explained, Harm::Admissions) => {
                 "other nodes have it too, or the change ends a lock-out"
+            }
+            (Certainty::Explained, Harm::UpstreamErrors | Harm::Slowness) if !self.has_peers => {
+                "an upstream fails by itself"
             }
             (Certainty::Explained, _) => "other nodes have it too",
         };

@@ -230,9 +230,9 @@ fn describe_plugin_errors(round: &PlanningRound<'_>, errors: &[&LuaError]) -> Op
         .map(|error| error.count)
         .fold(0, u64::saturating_add);
     let total = count(total, "error");
-    let new_error = errors
-        .iter()
-        .find(|error| lua_errors::is_new_in_release(round, error));
+    let new_error = errors.iter().find(|error| {
+        lua_errors::is_new_in_release(round.state, round.fleet, round.operation, error)
+    });
     Some(match new_error {
         Some(error) => format!("{total}, such as {}", error.message()),
         None => format!("no new Lua errors ({total} that the former release had too)"),

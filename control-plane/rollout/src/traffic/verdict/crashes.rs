@@ -9,6 +9,7 @@ use kctl_protocol::timeline::Counts;
 
 use super::change::{NodeChangeTraffic, measure_baseline, measure_just_before};
 use super::finding::{Certainty, Harm, Patience, TrafficFinding};
+use crate::traffic::verdict::routes::TestedRequests;
 
 /// Crashes must exceed those of the baseline, and those of the peers, by this factor.
 const CRASH_FACTOR: u64 = 4;
@@ -61,7 +62,7 @@ pub(super) fn find_crashes(change: NodeChangeTraffic<'_>) -> Option<TrafficFindi
         // Crashes concern the whole node, so a mere suspicion extends the watch only briefly.
         patience: Patience::OfNode,
         // This field is only for a rise of 4xx.
-        lockout: None,
+        tested: TestedRequests::Node,
         figures,
     })
 }

@@ -4,8 +4,9 @@
 use std::cmp::Reverse;
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::routes::RouteKey;
-use kctl_state::state::operation::Accepted;
+use kctl_protocol::intent::Effect;
+
+use super::routes::TestedRequests;
 
 /// The kinds of harm, gravest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,8 +20,10 @@ pub enum Harm {
     ServerErrors,
     /// More 5xx from upstreams. A plugin causes them too if it sets a wrong target.
     UpstreamErrors,
-    /// More 4xx in place of successes.
+    /// More 4xx or redirects in place of successes.
     Rejections,
+    /// Rejections that leave a route no success, and that no rate limit explains.
+    LockOut,
     /// Successes in place of a route's steady 401s and 403s.
     Admissions,
     /// Requests take much longer, or get no answer.
@@ -28,23 +31,25 @@ pub enum Harm {
 }
 
 impl Harm {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Crashes,
         Self::Throws,
         Self::ServerErrors,
         Self::UpstreamErrors,
         Self::Rejections,
+        Self::LockOut,
         Self::Admissions,
         Self::Slowness,
     ];
 
-    /// The value of `--accept` that allows this harm, if there is one.
-    pub fn accept_option(self) -> Option<Accepted> {
+    pub fn effect(self) -> Effect {
         match self {
-            Self::Rejections => Some(Accepted::Rejections),
-            Self::Admissions => Some(Accepted::Open),
-            Self::Slowness => Some(Accepted::Slower),
-            Self::Crashes | Self::Throws | Self::ServerErrors | Self::UpstreamErrors => None,
+            Self::Crashes | Self::Throws => Effect::Fault,
+            Self::ServerErrors | Self::UpstreamErrors => Effect::ServerErrors,
+            Self::Rejections => Effect::Limit,
+            Self::LockOut => Effect::LockOut,
+            Self::Admissions => Effect::Opening,
+            Self::Slowness => Effect::Slowness,
         }
     }
 
@@ -53,7 +58,7 @@ impl Harm {
             Self::Crashes => Code::WORKERS_CRASH,
             Self::Throws => Code::PLUGIN_THROWS,
             Self::ServerErrors | Self::UpstreamErrors => Code::ERRORS_ROSE,
-            Self::Rejections => Code::REJECTIONS_ROSE,
+            Self::Rejections | Self::LockOut => Code::REJECTIONS_ROSE,
             Self::Admissions => Code::DENIALS_VANISHED,
             Self::Slowness => Code::REQUESTS_SLOW,
         }
@@ -84,28 +89,13 @@ pub enum Patience {
     OfRoute,
 }
 
-/// Where 4xx have replaced a drastic share of the successes. A smaller rise, as from a tighter rate
-/// limit, is no lock-out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lockout {
-    Route(RouteKey),
-    /// Several routes of one configuration, counted together. The key identifies that sum in the
-    /// node's report.
-    Pool(RouteKey),
-    /// All routes of the change together.
-    Total,
-    /// All requests of the node, on any route.
-    Node,
-}
-
 /// One way in which clients are served worse.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrafficFinding {
     pub harm: Harm,
     pub certainty: Certainty,
     pub patience: Patience,
-    /// Set only for [`Harm::Rejections`], and only if the rise is drastic.
-    pub lockout: Option<Lockout>,
+    pub tested: TestedRequests,
     /// A sentence for people, with the figures from before and after the change.
     pub figures: String,
 }

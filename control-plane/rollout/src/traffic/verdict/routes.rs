@@ -31,7 +31,7 @@ use kctl_protocol::timeline::{Counts, Slice, Timeline};
 use kctl_protocol::traffic::TrafficReport;
 
 use super::change::{NodeChangeTraffic, measure_baseline};
-use super::finding::{Certainty, Harm, Lockout, TrafficFinding};
+use super::finding::{Certainty, Harm, TrafficFinding};
 use super::{has_success_rate_risen, shares};
 use past::Stretch;
 use symptom::Symptom;
@@ -231,7 +231,6 @@ pub fn judge_routes(change: RouteChange<'_>) -> Vec<TrafficFinding> {
 
     findings.extend(judge_pools(change, explained_denials));
     findings.extend(judge_total(change, comparisons));
-    // For the whole node, this tests only latency. Its statuses are judged elsewhere.
     findings.extend(rise::find_rises(change, TestedRequests::Node, comparisons));
     findings
 }
@@ -350,12 +349,10 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<TrafficFinding> {
     if let Some(rejections) = shares::find_rejections(as_node)
         && !shares::is_wave_of_bots(as_node)
     {
-        findings.push(TrafficFinding {
-            // A lockout says where 4xx have replaced a drastic share of the successes. `shares`
-            // says "the whole node", which here means the total of the change's routes.
-            lockout: rejections.lockout.and(Some(Lockout::Total)),
-            ..rejections
-        });
+        findings.push(rejections);
+    }
+    for finding in &mut findings {
+        finding.tested = TestedRequests::Total;
     }
     findings
 }

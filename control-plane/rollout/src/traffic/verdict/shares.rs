@@ -29,8 +29,8 @@ use self::evidence::Evidence;
 use super::change::{
     MIN_BASELINE_ANSWERS, NodeChangeTraffic, measure_baseline, measure_just_before,
 };
-use super::finding::{Certainty, Harm, Lockout, Patience, TrafficFinding};
-use super::routes::DRASTIC;
+use super::finding::{Certainty, Harm, Patience, TrafficFinding};
+use super::routes::TestedRequests;
 
 /// The share of 5xx must rise by this much, because traffic is never quite the same for two
 /// minutes.
@@ -82,7 +82,7 @@ pub(super) fn find_server_errors(change: NodeChangeTraffic<'_>) -> Option<Traffi
         harm,
         certainty: rise.certainty,
         patience: Patience::OfNode,
-        lockout: None,
+        tested: TestedRequests::Node,
         figures: rise.figures,
     })
 }
@@ -108,7 +108,7 @@ pub(super) fn find_rejections(change: NodeChangeTraffic<'_>) -> Option<TrafficFi
         harm: Harm::Rejections,
         certainty,
         patience: Patience::OfNode,
-        lockout: rise.is_drastic.then_some(Lockout::Node),
+        tested: TestedRequests::Node,
         figures: rise.figures,
     })
 }
@@ -169,7 +169,6 @@ impl ErrorClass {
 /// A [`TrafficFinding`] whose kind of harm is not decided yet.
 struct Rise {
     certainty: Certainty,
-    is_drastic: bool,
     figures: String,
 }
 
@@ -202,7 +201,6 @@ fn find_rise(change: NodeChangeTraffic<'_>, class: ErrorClass) -> Option<Rise> {
     };
     Some(Rise {
         certainty: evidence.judge(),
-        is_drastic: own_since.rise_over(baseline) >= DRASTIC,
         figures: describe_rise(class.name(), own_since, own_baseline, peers_since),
     })
 }

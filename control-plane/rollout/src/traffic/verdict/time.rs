@@ -24,6 +24,7 @@ use kctl_protocol::timeline::Counts;
 
 use super::change::NodeChangeTraffic;
 use super::finding::{Certainty, Harm, Patience, TrafficFinding};
+use crate::traffic::verdict::routes::TestedRequests;
 use baseline::Baseline;
 use peers::{LatencyRise, find_largest_peer_rise, is_hanging_alone};
 use windows::{
@@ -78,7 +79,7 @@ pub(super) fn find_slowness(change: NodeChangeTraffic<'_>) -> Option<TrafficFind
         // which may have few requests, get longer.
         patience: Patience::OfNode,
         // Only a finding about 4xx answers can say that clients are locked out.
-        lockout: None,
+        tested: TestedRequests::Node,
         figures: describe_slowness(window, &baseline, rise, peer_rise),
     })
 }

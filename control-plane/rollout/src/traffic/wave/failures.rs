@@ -128,7 +128,8 @@ fn find_new_error(round: &PlanningRound<'_>, counts: &AgentCounts) -> Option<Fai
         .errors
         .iter()
         .filter(|error| {
-            lua_errors::has_plugin(error) && lua_errors::is_new_in_release(round, error)
+            lua_errors::has_plugin(error)
+                && lua_errors::is_new_in_release(round.state, round.fleet, round.operation, error)
         })
         .max_by_key(|error| error.count)?;
 

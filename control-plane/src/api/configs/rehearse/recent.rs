@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use kctl_protocol::digest::Digest;
+use kctl_protocol::intent::IntendedEffects;
 use kctl_protocol::name::GroupName;
-use kctl_protocol::rehearsal::IntendedEffects;
 use kctl_state::state::operation::RequestKey;
 use kctl_views::rehearsal_result::RehearsalResult;
 use tokio::time::Instant;
@@ -64,19 +64,24 @@ impl RecentRehearsals {
         self.0.truncate(CAPACITY);
     }
 
-    /// The newest matching result, if it has passed. A failure is not reused, because the user may
-    /// have removed its cause.
+    /// The newest matching result, if it passes now. A person may have accepted more effects since,
+    /// by confirming its preview. A failure is not reused, because its cause may be gone.
     pub(super) fn find_passed(
         &self,
         occasion: &Occasion,
         conditions: &Conditions,
     ) -> Option<RehearsalResult> {
-        self.0
-            .iter()
-            .filter(|entry| entry.added_at.elapsed() < LIFETIME)
-            .find(|entry| entry.occasion == *occasion && entry.conditions == *conditions)
-            .filter(|entry| entry.result.find_problem().is_none())
-            .map(|entry| entry.result.clone())
+        let intended = conditions.intended;
+        let entry = self.0.iter().find(|entry| {
+            let own = &entry.conditions;
+            entry.added_at.elapsed() < LIFETIME
+                && entry.occasion == *occasion
+                && (&own.group, &own.releases) == (&conditions.group, &conditions.releases)
+                && (own.intended | intended) == intended
+        })?;
+        let mut result = entry.result.clone();
+        result.report.accept(intended);
+        result.find_problem().is_none().then_some(result)
     }
 }
 

@@ -1,13 +1,10 @@
-//! The dashboard's buttons of a change, at `/history/{id}/{verb}`. `undo` and `accept` make the
-//! same gRPC calls as `kctl undo` and `kctl config accept`. The others are an [`Intervention`].
+//! The dashboard's buttons of a change, at `/history/{id}/{verb}`. `undo` makes the same gRPC call
+//! as `kctl undo`. The others are an [`Intervention`].
 
 use kctl_protocol::fault::Fault;
-use kctl_protocol::proto::v1::{
-    AcceptConfigsRequest, ChangeDetails, DenialsView, SuggestedUndo, UndoChangeRequest,
-};
+use kctl_protocol::proto::v1::{ChangeDetails, SuggestedUndo, UndoChangeRequest};
 use kctl_protocol::report::ReportLine;
 use kctl_protocol::report::plan::{describe_step, title_undo};
-use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::operation::Intervention;
 use super::{Action, Mode, Preview, no_such_verb, request_id};
@@ -28,8 +25,6 @@ pub(in crate::http::page) struct ChangeAction {
 #[derive(Clone, Copy, Debug)]
 enum Verb {
     Undo,
-    /// Accepts that configurations of the group have turned successful requests into 4xx (denials).
-    Accept,
     Intervene(Intervention),
 }
 
@@ -50,20 +45,6 @@ impl ChangeAction {
             ..Default::default()
         };
         into_message(request.change_client().undo(message).await)
-    }
-
-    async fn send_accept(
-        &self,
-        request: &PageRequest,
-        reason: String,
-        mode: Mode,
-    ) -> Result<Vec<DenialsView>, Fault> {
-        let message = AcceptConfigsRequest {
-            group: self.change.group.to_string(),
-            reason,
-            dry_run: mode == Mode::DryRun,
-        };
-        Ok(into_message(request.config_client().accept(message).await)?.accepted)
     }
 
     async fn preview_undo(&self, request: &PageRequest) -> Result<Preview, Fault> {
@@ -104,31 +85,6 @@ impl ChangeAction {
             "{}.{part} Later changes stay.",
             clip(&title.unwrap_or_default())
         )
-    }
-
-    async fn preview_accept(&self, request: &PageRequest) -> Result<Preview, Fault> {
-        let denials = self
-            .send_accept(request, String::new(), Mode::DryRun)
-            .await?;
-        let group = &self.change.group;
-        let revisions: Vec<_> = denials.iter().map(|denial| denial.revision).collect();
-        let text = if denials.is_empty() {
-            "The group has no denials to accept."
-        } else {
-            "The configurations stay in Kong, and kctl no longer reports these denials."
-        };
-        Ok(Preview {
-            title: format!("accept the denials in group {group}"),
-            text: text.into(),
-            warnings: denials.iter().map(|denial| clip(&denial.message)).collect(),
-            command: SuggestedCommand::new("config accept")
-                .group(group)
-                .to_string(),
-            back: self.change.address(),
-            // The call covers the whole group, so a further denial needs a new preview.
-            terms: format!("{revisions:?}"),
-            ..Preview::default()
-        })
     }
 }
 
@@ -172,7 +128,6 @@ impl Action for ChangeAction {
     fn from_request(request: &PageRequest) -> Result<Self, Fault> {
         let verb = match request.verb.as_str() {
             "undo" => Verb::Undo,
-            "accept" => Verb::Accept,
             verb => {
                 Verb::Intervene(Intervention::parse(verb).ok_or_else(|| no_such_verb(request))?)
             }
@@ -192,7 +147,6 @@ impl Action for ChangeAction {
     async fn preview(&self, request: &PageRequest) -> Result<Preview, Fault> {
         match self.verb {
             Verb::Undo => self.preview_undo(request).await,
-            Verb::Accept => self.preview_accept(request).await,
             Verb::Intervene(verb) => verb.preview(request, &self.change).await,
         }
     }
@@ -205,10 +159,6 @@ impl Action for ChangeAction {
                     || self.change.address(),
                     |undo| link::change(&undo.group, undo.id),
                 ))
-            }
-            Verb::Accept => {
-                self.send_accept(request, reason, Mode::Commit).await?;
-                Ok(self.change.address())
             }
             Verb::Intervene(verb) => {
                 verb.send(request, &self.change, reason, Mode::Commit)

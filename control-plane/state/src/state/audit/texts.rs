@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use kctl_protocol::audit::{AuditEntry, AuditSubject};
-use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_protocol::operation_id::OperationId;
@@ -463,7 +462,7 @@ fn describe_watch(outcome: &WatchOutcome) -> String {
         (Some(undo_failure), _) => undo_failure.code.to_string(),
         (None, Some(harm)) => harm.code.to_string(),
         (None, None) if outcome.denials.is_some() => {
-            format!("{}; {}", Code::CONFIG_DENIES, outcome.checked)
+            format!("CONFIG_DENIES; {}", outcome.checked)
         }
         (None, None) => outcome.checked.clone(),
     }

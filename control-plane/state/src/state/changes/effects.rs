@@ -7,7 +7,10 @@
 use std::cmp::Reverse;
 
 use kctl_protocol::change::ChangeKind;
+use kctl_protocol::intent::{Effect, IntendedEffects};
 use kctl_protocol::name::PluginName;
+use kctl_protocol::rehearsal::RehearsalReport;
+use kctl_protocol::spec::Purpose;
 use kctl_protocol::time::Timestamp;
 
 use super::harm;
@@ -15,7 +18,7 @@ use super::{ChangeRecord, progress};
 use crate::state::configs::{ConfigRevision, Configs, PluginEdits};
 use crate::state::history::HistoryEntry;
 use crate::state::model::{ClusterState, Group};
-use crate::state::operation::{Operation, OperationKind, Phase};
+use crate::state::operation::{Accepted, Operation, OperationKind, Phase};
 
 #[derive(Clone, Copy, Debug)]
 pub enum ChangePart<'a> {
@@ -31,6 +34,56 @@ impl ChangePart<'_> {
             (ChangePart::Release(own), ChangePart::Release(other)) => own.id == other.id,
             (ChangePart::Configs(own), ChangePart::Configs(other)) => own.number == other.number,
             _ => false,
+        }
+    }
+
+    /// The effects on clients that its command asks for on all its routes.
+    pub fn intent(&self) -> IntendedEffects {
+        let (accepted, is_undo) = match self {
+            Self::Release(operation) => {
+                let accepted = Accepted::collect_effects(&operation.policy.accept);
+                let shown = self.find_report().map(RehearsalReport::intent);
+                let is_rescue = operation.policy.purpose == Purpose::Rescue;
+                (
+                    accepted | shown.unwrap_or_default(),
+                    operation.undo_to.is_some() || is_rescue,
+                )
+            }
+            // To deny some requests is what many values are for.
+            Self::Configs(revision) => {
+                let accepted = revision.watch.as_ref().map(|watch| watch.intended);
+                (
+                    accepted.unwrap_or_default().with(Effect::Limit),
+                    revision.is_undo(),
+                )
+            }
+        };
+        if is_undo {
+            accepted | IntendedEffects::of_undo()
+        } else {
+            accepted
+        }
+    }
+
+    /// Whether it asks for `effect` on some of its routes, but not on all.
+    pub fn asks_in_places(&self, effect: Effect) -> bool {
+        matches!(self, Self::Configs(revision) if revision.watch.iter().any(|watch| watch.asked.contains_key(&effect)))
+    }
+
+    /// Whether its rehearsal has shown that the upstreams get the same requests as before.
+    pub fn spares_upstreams(&self) -> bool {
+        match self {
+            Self::Release(_) => self
+                .find_report()
+                .is_some_and(|report| report.spares_upstreams),
+            Self::Configs(revision) => revision.watch.iter().any(|watch| watch.spares_upstreams),
+        }
+    }
+
+    fn find_report(&self) -> Option<&RehearsalReport> {
+        match self {
+            Self::Release(operation) => operation.rehearsal.as_ref()?.report(),
+            Self::Configs(_) => None,
         }
     }
 

@@ -4,10 +4,12 @@
 //! They called a format a feature level, and raised it in the log. Each member computes the audit
 //! log's hash chain itself, so another result here would silently change stored data.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use kctl_protocol::audit::AuditSubject;
 use kctl_protocol::format::Format;
+use kctl_protocol::name::GroupName;
 use kctl_protocol::time::Timestamp;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -17,9 +19,11 @@ use crate::state::access::{AccessChange, TokenPurpose};
 use crate::state::audit::{self, AuditDraft, CONTROL_PLANE};
 use crate::state::changes::ChangeRecord;
 use crate::state::changes::recording::{self, mark_rollback};
-use crate::state::command::{Command, LogStamp};
+use crate::state::command::{Command, Event, LogStamp, Rejection};
 use crate::state::configs::{ConfigRevision, Configs, WatchOutcome};
 use crate::state::model::ClusterState;
+use crate::state::operation::TrafficCheck;
+use crate::state::rejections::unknown_group;
 use crate::state::{conclude, execute};
 
 /// The file in a member's data directory that has its format. Every release reads it first, and
@@ -98,10 +102,37 @@ pub(super) fn is_undo_due(revision: &ConfigRevision) -> bool {
 pub(in crate::state) fn list_open_watches(configs: &Configs) -> Vec<u32> {
     let newest_first = configs.revisions.iter().rev().take(4).enumerate();
     newest_first
-        .filter(|(age, revision)| *age == 0 || revision.checks_denials())
+        .filter(|(age, revision)| *age == 0 || checks_denials(revision))
         .filter(|(_, revision)| revision.has_open_watch())
         .map(|(_, revision)| revision.number)
         .collect()
+}
+
+fn checks_denials(revision: &ConfigRevision) -> bool {
+    let mut watch = revision.watch.iter();
+    revision
+        .edits
+        .iter()
+        .any(|edits| !edits.by_plugin.is_empty())
+        && watch.any(|watch| watch.check == TrafficCheck::Enforce && !watch.accepts_denials)
+}
+
+/// Applies [`Command::AcceptDenials`], which only former formats have.
+pub(in crate::state) fn accept_denials(
+    state: &mut ClusterState,
+    group: GroupName,
+    revisions: &BTreeSet<u32>,
+) -> Result<Vec<Event>, Rejection> {
+    let record = state
+        .groups
+        .get_mut(&group)
+        .ok_or_else(|| unknown_group(&group))?;
+    for number in revisions {
+        if let Some(watch) = record.configs.watch_mut(*number) {
+            watch.accepts_denials = true;
+        }
+    }
+    Ok(vec![Event::DenialsAccepted { group }])
 }
 
 /// Only the newest revision could have harm. A second outcome said that its undo had failed.

@@ -15,6 +15,7 @@ use kctl_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::operation::RequestKey;
+use crate::state::CONTROL_PLANE;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeRecord {
@@ -140,6 +141,10 @@ impl ChangeRecord {
     /// Whether it only records that an agent restored configurations which others had edited.
     pub fn is_automatic_repair(&self) -> bool {
         matches!(&self.steps[..], [step] if step.kind == ChangeStepKind::Repair)
+    }
+
+    pub fn is_automatic_undo(&self) -> bool {
+        self.kind == ChangeKind::Undo && self.author == CONTROL_PLANE
     }
 
     /// Whether it is an undo that names change `number`, or returns to a state before it.

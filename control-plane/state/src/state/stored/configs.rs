@@ -12,6 +12,7 @@ use std::ops::RangeTo;
 
 use kctl_protocol::configs::{Finishing, SecretFields};
 use kctl_protocol::digest::Digest;
+use kctl_protocol::intent::{Effect, IntendedEffects};
 use kctl_protocol::name::NodeId;
 use kctl_protocol::routes::RouteScope;
 use kctl_protocol::spec::{Failure, Grant};
@@ -48,7 +49,7 @@ pub struct Configs {
     /// kept here because the plugin's history loses that time at the next removal or when trimmed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reinstalled: BTreeMap<String, Timestamp>,
-    /// The leader undoes a revision for its [`Denials`]. Otherwise they are only reported.
+    /// A setting of formats before 8. Only the replay of their logs reads it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub undoes_denials: bool,
 }
@@ -196,11 +197,16 @@ pub struct RevisionWatch {
     /// The old and new scopes of the configurations that the revision creates, changes or deletes.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub scopes: BTreeSet<RouteScope>,
-    /// The same scopes by [`EditSummary::scope`], if agents also report each on its own. That tells
-    /// which edits can have caused [`Denials`].
+    /// The effects that the command asks for in all these scopes, or that a person has accepted.
+    #[serde(default, skip_serializing_if = "IntendedEffects::is_empty")]
+    pub intended: IntendedEffects,
+    /// The effects that it asks for in only some scopes. They join `intended` with the outcome.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub separate_scopes: BTreeMap<String, RouteScope>,
-    /// A person has said that denials are intended, before or after the watch.
+    pub asked: BTreeMap<Effect, BTreeSet<RouteScope>>,
+    /// The upstreams are known to get the same requests as before.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spares_upstreams: bool,
+    /// Before format 8: a person has said that denials are intended.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accepts_denials: bool,
     /// Limits each wait for traffic, in place of the group's setting.
@@ -220,6 +226,7 @@ pub struct WatchOutcome {
     pub harm: Option<Failure>,
     /// Why the leader has given up the undo. Since format 8, the change has that instead.
     pub undo_failure: Option<Failure>,
+    /// Before format 8, they were no `harm` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub denials: Option<Denials>,
 }
@@ -249,21 +256,6 @@ impl ConfigRevision {
     /// The harm for which the leader undoes the revision, or has undone it.
     pub fn harm(&self) -> Option<&Failure> {
         self.outcome()?.harm.as_ref()
-    }
-
-    /// Whether [`Denials`] would count against this revision: it has edits, its watch is enforced,
-    /// and no person has accepted denials. The watch of an undo is never enforced, because an undo
-    /// may close a route that the undone change had opened.
-    pub fn checks_denials(&self) -> bool {
-        let has_edits = self
-            .edits
-            .as_ref()
-            .is_some_and(|edits| !edits.by_plugin.is_empty());
-        has_edits
-            && self
-                .watch
-                .as_ref()
-                .is_some_and(|watch| watch.check == TrafficCheck::Enforce && !watch.accepts_denials)
     }
 
     /// One line for each edit. Without known edits, only their number.

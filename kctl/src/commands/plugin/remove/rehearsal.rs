@@ -1,13 +1,20 @@
-//! Rehearses a removal before the user confirms it: a temporary Kong answers the same requests with
+//! Rehearses a removal before it begins: a temporary Kong answers the same requests with
 //! and without the plugins. That shows which routes lose their protection, and which other plugins
-//! throw errors. The result never stops the removal.
+//! throw errors. A removal asks only for the former.
 
+use kctl_apply::change::confirm_effects;
 use kctl_apply::environment::EnvValues;
 use kctl_apply::rehearsal::{ChangeToRehearse, report_not_rehearsed};
-use kctl_client::CommandContext;
+use kctl_client::options::{AcceptArg, name_accepted};
+use kctl_client::output::show_report;
+use kctl_client::{CliError, CommandContext, CommandOutcome};
+use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{ConfigsRequest, RehearsalView, RemovePreview};
-use kctl_protocol::rehearsal_text::describe_rehearsed_change;
-use kctl_protocol::report::{ReportDetail, ReportLine};
+use kctl_protocol::rehearsal::Severity;
+use kctl_protocol::rehearsal_text::{
+    advise_on_change, describe_rehearsed_change, list_confirmed_effects,
+};
+use kctl_protocol::report::{Mark, Report, ReportDetail, ReportLine};
 use serde_json::{Value, json};
 
 use crate::cli::RemovalArgs;
@@ -41,6 +48,7 @@ impl RemovalEffect {
                 .iter()
                 .map(|preview| preview.plugin.clone())
                 .collect(),
+            accept: name_accepted(&[&args.rollout.accept[..], &[AcceptArg::Open]].concat()),
             ..ChangeToRehearse::default()
         };
         // This request writes no configuration. It only names the group, which all previews share.
@@ -48,8 +56,6 @@ impl RemovalEffect {
             group: first.group.clone(),
             ..ConfigsRequest::default()
         });
-        // Differences are expected, so they count as warnings and not as failures.
-        change.accept_findings();
         let mut comparison = change.rehearse(ctx).await;
         // The values of `DECK_` variables may be secrets.
         EnvValues::without_files().mask(&mut comparison);
@@ -64,6 +70,33 @@ impl RemovalEffect {
     pub fn list_findings(&self, detail: ReportDetail) -> Vec<ReportLine> {
         let describe = |rehearsal| describe_rehearsed_change(rehearsal, &[], detail);
         self.rehearsal.iter().flat_map(describe).collect()
+    }
+
+    /// Asks the user to type `names`. Returns the values of `--accept` for the confirmed effects.
+    pub fn confirm(&self, names: &str) -> CommandOutcome<Vec<String>> {
+        let rehearsal = self.rehearsal.as_ref();
+        if rehearsal.is_some_and(|own| list_confirmed_effects(own).is_none()) {
+            self.ensure_passed()?;
+        }
+        confirm_effects(rehearsal, names)
+    }
+
+    pub fn ensure_passed(&self) -> CommandOutcome {
+        let mut differences = self.rehearsal.iter().flat_map(|own| &own.differences);
+        let Some(failure) = differences.find(|found| found.severity == Severity::Failure) else {
+            return Ok(());
+        };
+        let message = format!("nothing was removed, because of {}", failure.message);
+        show_report(&Report {
+            lines: Vec::new(),
+            results: vec![ReportLine::of_problem(
+                Mark::Failure,
+                &message,
+                Code::REHEARSAL_FAILED,
+            )],
+            next: vec![advise_on_change(&self.rehearsal)],
+        });
+        Err(CliError::OperationFailed)
     }
 
     pub fn add_to(&self, output: &mut Value) {

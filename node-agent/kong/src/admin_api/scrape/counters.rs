@@ -37,7 +37,9 @@ pub(super) enum Counter {
 #[derive(Clone, Copy, Debug, Default)]
 struct Totals {
     successes: u64,
+    redirects: u64,
     client_errors: u64,
+    throttled: u64,
     /// The 401 and 403 among the client errors.
     denials: u64,
     server_errors: u64,
@@ -122,6 +124,8 @@ impl Totals {
         for (total, applies) in [
             (&mut self.successes, classes.successes > 0),
             (&mut self.client_errors, classes.client_errors > 0),
+            (&mut self.redirects, classes.redirects > 0),
+            (&mut self.throttled, classes.throttled > 0),
             (&mut self.denials, classes.denials > 0),
             (&mut self.server_errors, is_server_error),
             (
@@ -145,6 +149,8 @@ impl Totals {
         RouteCounts {
             successes: rise(self.successes, earlier.successes),
             client_errors: rise(self.client_errors, earlier.client_errors),
+            redirects: rise(self.redirects, earlier.redirects),
+            throttled: rise(self.throttled, earlier.throttled),
             denials: rise(self.denials, earlier.denials),
             server_errors: rise(self.server_errors, earlier.server_errors),
             upstream_errors: rise(self.upstream_errors, earlier.upstream_errors),

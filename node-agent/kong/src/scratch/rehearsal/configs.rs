@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::{mem, slice};
 
 use kctl_net::timeline::StepSpan;
-use kctl_protocol::rehearsal::{IntendedEffects, RehearsalReport};
+use kctl_protocol::intent::IntendedEffects;
+use kctl_protocol::rehearsal::RehearsalReport;
 use kctl_rehearsal::compare::{ROUNDS, compare_change};
 use kctl_rehearsal::plan::RehearsalPlan;
 use kctl_rehearsal::run::Run;

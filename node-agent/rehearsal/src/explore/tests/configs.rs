@@ -1,6 +1,6 @@
 //! The variants for a change of configurations.
 
-use kctl_protocol::rehearsal::IntendedEffects;
+use kctl_protocol::intent::IntendedEffects;
 use serde_json::Value;
 
 use super::model::THROW;

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::Scope;
+use kctl_kong_config::exchange::AskedEffects;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Failure;
 use kctl_router::entities::{EntitySource, row};
@@ -22,6 +23,7 @@ pub struct GatewayChange {
     pub written: Vec<Value>,
     /// The ids of plugin rows.
     pub deleted: BTreeSet<String>,
+    pub asked: AskedEffects,
     /// These plugins lose all their configurations.
     pub removed: BTreeSet<PluginName>,
     /// These plugins get another release, so all their configurations count as changed.
@@ -44,6 +46,7 @@ impl ConfigCatalog {
     ) -> Result<Self, Failure> {
         let mut catalog = Self::new(change.replaced.iter());
         catalog.scope_names.clone_from(&change.scope_names);
+        catalog.asked.clone_from(&change.asked);
         // Keep the settings of every plugin: which plugins the deleted ids belong to is known only
         // after all configurations are read.
         catalog.read_configs(source, |_| true).await?;

@@ -1,4 +1,4 @@
-//! Warns of the changes that have stopped halfway, or cannot go on for now.
+//! Warns of the changes that have stopped halfway, cannot go on for now, or were undone by kctl.
 
 use super::{AttentionItem, Severity, join_names};
 use crate::codes::Code;
@@ -9,6 +9,39 @@ use crate::suggestion::SuggestedCommand;
 pub(super) fn find_incomplete(changes: &[ChangeView]) -> Vec<AttentionItem> {
     let incomplete = changes.iter().filter(|change| change.incomplete);
     incomplete.map(build_warning).collect()
+}
+
+pub(super) fn find_automatic_undos(changes: &[ChangeView]) -> impl Iterator<Item = AttentionItem> {
+    let unanswered = changes.iter().filter(|change| change.unanswered);
+    unanswered.map(|undo| {
+        let remedy = format!(
+            "correct the change, and make it again; details: {}",
+            suggest_history(undo)
+        );
+        let message = undo.describe_automatic_undo();
+        AttentionItem::new(Severity::Warning, Code::CHANGE_UNDONE, message, remedy)
+            .with_subject(&undo.group)
+    })
+}
+
+impl ChangeView {
+    /// For an undo that kctl has begun by itself.
+    pub fn describe_automatic_undo(&self) -> String {
+        let verb = if self.is_running() {
+            "is undoing"
+        } else if self.error.is_some() {
+            "could not undo"
+        } else {
+            "undid"
+        };
+        let Self {
+            undoes,
+            group,
+            reason,
+            ..
+        } = self;
+        format!("kctl {verb} change {undoes} of group {group}: {reason}")
+    }
 }
 
 /// A warning for each change that is on its way back, or whose next step cannot start.

@@ -14,7 +14,7 @@ use self::node::find_node_problems;
 pub use self::skew::is_other_format;
 use self::skew::{explain_unreachable_by_format, find_kctl_skew, find_kong_skew};
 use super::{AttentionItem, Remedy, Severity};
-use super::{denials, disks, remedy};
+use super::{disks, remedy};
 use crate::codes::{Code, Topic};
 use crate::member_state::MemberState;
 use crate::proto::v1::{ClusterView, GroupView, NodeView, OperationView, StatusView, WaitingOn};
@@ -71,7 +71,6 @@ pub fn find_problems(view: &StatusView) -> Vec<AttentionItem> {
     }
     items.extend(view.groups.iter().flat_map(find_failed_starts));
     items.extend(view.groups.iter().flat_map(find_pending_teardowns));
-    items.extend(view.groups.iter().flat_map(denials::find_denials));
     items.extend(find_kong_skew(view));
     items.extend(find_kctl_skew(view));
     for node in &view.nodes {

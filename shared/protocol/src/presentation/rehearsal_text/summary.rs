@@ -10,9 +10,10 @@ use crate::proto::v1::{DifferenceView, OperationView, RehearsalView};
 use crate::rehearsal::{DifferenceKind, Severity, describe_assumptions};
 
 /// The kinds of harmful differences, each with its noun. `Opened`: a denied request now passes.
-const HARMFUL_KINDS: [(DifferenceKind, &str); 3] = [
+const HARMFUL_KINDS: [(DifferenceKind, &str); 4] = [
     (DifferenceKind::Opened, "opening"),
     (DifferenceKind::Error, "error"),
+    (DifferenceKind::ServerError, "server error"),
     (DifferenceKind::Hang, "hang"),
 ];
 

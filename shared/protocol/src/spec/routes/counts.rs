@@ -17,7 +17,13 @@ const SWITCHING_PROTOCOLS: u16 = 101;
 pub struct RouteCounts {
     /// Answers with a status below 400.
     pub successes: u32,
+    /// Those of `successes` that send the client elsewhere, perhaps to a login.
+    #[serde(default)]
+    pub redirects: u32,
     pub client_errors: u32,
+    /// Those of `client_errors` with 429, from a limit.
+    #[serde(default)]
+    pub throttled: u32,
     /// Those of `client_errors` with 401 or 403.
     pub denials: u32,
     pub server_errors: u32,
@@ -41,8 +47,11 @@ impl RouteCounts {
             // Not a status of HTTP, so nothing is counted.
             _ => return counts,
         }
-        if matches!(status, 401 | 403) {
-            counts.denials = count;
+        match status {
+            301..=303 | 307 | 308 => counts.redirects = count,
+            401 | 403 => counts.denials = count,
+            429 => counts.throttled = count,
+            _ => {}
         }
         if let Some(time_ms) = time_ms
             && status != SWITCHING_PROTOCOLS
@@ -69,7 +78,9 @@ impl RouteCounts {
         let scale = |count: u32| (f64::from(count) * part).round() as u32;
         Self {
             successes: scale(self.successes),
+            redirects: scale(self.redirects),
             client_errors: scale(self.client_errors),
+            throttled: scale(self.throttled),
             denials: scale(self.denials),
             server_errors: scale(self.server_errors),
             upstream_errors: scale(self.upstream_errors),
@@ -102,6 +113,8 @@ impl AddAssign for RouteCounts {
     fn add_assign(&mut self, more: Self) {
         self.successes = self.successes.saturating_add(more.successes);
         self.client_errors = self.client_errors.saturating_add(more.client_errors);
+        self.redirects = self.redirects.saturating_add(more.redirects);
+        self.throttled = self.throttled.saturating_add(more.throttled);
         self.denials = self.denials.saturating_add(more.denials);
         self.server_errors = self.server_errors.saturating_add(more.server_errors);
         self.upstream_errors = self.upstream_errors.saturating_add(more.upstream_errors);

@@ -54,6 +54,7 @@ pub(super) enum Suspicion {
 enum Kind {
     /// Any answer but 401 or 403. These rise if authentication stops working.
     NotDenied,
+    Redirects,
     ClientErrors,
     /// The 5xx that no upstream explains.
     OwnErrors,
@@ -68,6 +69,7 @@ impl Kind {
     fn list_all() -> impl Iterator<Item = Self> {
         let statuses = [
             Self::NotDenied,
+            Self::Redirects,
             Self::ClientErrors,
             Self::OwnErrors,
             Self::UpstreamErrors,
@@ -81,6 +83,7 @@ impl Kind {
         let answers = counts.answers();
         match self {
             Self::NotDenied => Share::new(counts.denials.into(), answers).invert(),
+            Self::Redirects => Share::new(counts.redirects.into(), answers),
             Self::ClientErrors => Share::new(counts.client_errors.into(), answers),
             Self::OwnErrors => Share::new(counts.own_errors().into(), answers),
             Self::UpstreamErrors => Share::new(counts.upstream_errors.into(), answers),
@@ -94,7 +97,7 @@ impl Kind {
             // Any error counts, because only other nodes may know whether it is usual.
             Self::ClientErrors | Self::OwnErrors | Self::UpstreamErrors => since.hits > 0,
             // These are often normal. They count if they are new, and at least half of the answers.
-            Self::NotDenied | Self::Slow { .. } => {
+            Self::NotDenied | Self::Redirects | Self::Slow { .. } => {
                 let is_new = before.total > 0 && before.hits == 0 && since.hits > 0;
                 is_new && 2 * since.hits >= since.total
             }

@@ -8,11 +8,12 @@
 
 use super::wire::{Entry, Wire, entry, message};
 use crate::fault::Fault;
+use crate::intent::IntendedEffects;
 use crate::name::PluginName;
 use crate::proto::agent as pb;
 use crate::rehearsal::{
-    ChangedLines, Difference, DifferenceKind, IntendedEffects, LineRange, RehearsalGap,
-    RehearsalReport, RehearsalTask, Severity,
+    ChangedLines, Difference, DifferenceKind, LineRange, RehearsalGap, RehearsalReport,
+    RehearsalTask, Severity,
 };
 
 /// Enough for a Lua error with its file and line.
@@ -26,7 +27,9 @@ message!(IntendedEffects {
     open,
     rejections,
     slower,
-    findings
+    findings,
+    server_errors,
+    limits
 });
 
 message! {
@@ -42,7 +45,8 @@ entry!(RehearsalTask {
 });
 
 message! {
-    RehearsalReport { configurations, rehearsed, omitted, changed_lines, is_cut_short, none_passed }
+    RehearsalReport { configurations, rehearsed, omitted, changed_lines, is_cut_short, none_passed,
+        spares_upstreams, admits_clients }
     to_wire(report) { differences: report.differences.to_wire(), gaps: report.gaps.to_wire() }
     from_wire(proto) {
         differences: read_first(proto.differences, Self::MAX_DIFFERENCES)?,

@@ -127,6 +127,8 @@ impl Wire<pb::RouteSpan> for Span {
             length_ms: self.last.since(self.first),
             successes: counts.successes,
             client_errors: counts.client_errors,
+            redirects: counts.redirects,
+            throttled: counts.throttled,
             denials: counts.denials,
             server_errors: counts.server_errors,
             upstream_errors: counts.upstream_errors,
@@ -150,6 +152,8 @@ impl Wire<pb::RouteSpan> for Span {
             counts: RouteCounts {
                 successes: proto.successes,
                 client_errors: proto.client_errors,
+                redirects: proto.redirects,
+                throttled: proto.throttled,
                 denials: proto.denials,
                 server_errors: proto.server_errors,
                 upstream_errors: proto.upstream_errors,

@@ -22,9 +22,9 @@ use kctl_protocol::statistics::{Share, Significance};
 
 use super::fisher::find_chance;
 use super::past::{self, Stretch};
-use super::symptom::Symptom;
+use super::symptom::{Symptom, is_lockout};
 use super::{NodeRoutes, RouteChange, TestedRequests};
-use crate::traffic::verdict::finding::{Certainty, Lockout, TrafficFinding};
+use crate::traffic::verdict::finding::{Certainty, Harm, TrafficFinding};
 
 /// Fewer answers of a route than this prove nothing, before a change or after it.
 pub const MIN_ROUTE_ANSWERS: u64 = 3;
@@ -38,6 +38,10 @@ const SUSPECT_CHANCE: f64 = 0.1;
 const CLEAR_CHANCE: f64 = 5e-4;
 /// About how often the leader judges a route while it watches one change.
 const JUDGEMENTS: f64 = 50.0;
+/// A worker that is late with the change may give successes for this long.
+const LATE_SUCCESS_MS: u64 = 1_000;
+/// After that, a lock-out has no success for this long. Less may only miss a quiet client.
+const LOCKOUT_MS: u64 = 4_000;
 
 /// Looks for each symptom in `tested`: a route, a sum of routes or the node. `comparisons` is
 /// the number of such tests, each of which could find a rise by chance.
@@ -58,18 +62,28 @@ pub(super) fn find_rises(
     // The answers before the change, but not from the time of earlier changes that were reverted.
     let whole_past = past::collect(change.node, tested, change.at, change.reverted);
 
-    list_symptoms(tested, since, &whole_past)
+    list_symptoms(change, tested, since, &whole_past)
         .into_iter()
         .filter(|symptom| symptom.share_in(since).hits > 0)
         .filter_map(|symptom| Evidence::collect(change, tested, symptom, spans, &whole_past))
-        .filter_map(|evidence| evidence.judge(comparisons as f64))
+        .filter_map(|evidence| {
+            let finding = evidence.judge(comparisons as f64)?;
+            let lockout = evidence.find_lockout(&finding);
+            // A whole node's rise of 4xx has its own test.
+            let is_tested_here = tested != TestedRequests::Node || finding.harm != Harm::Rejections;
+            Some([is_tested_here.then_some(finding), lockout])
+        })
+        .flatten()
+        .flatten()
         .collect()
 }
 
 fn has_only_quick_successes(counts: RouteCounts) -> bool {
     // `slower[n]` counts the answers that took longer than the nth of several rising bounds.
     let above_lowest_time_bound = counts.slower[0];
-    u64::from(counts.successes) == counts.answers() && above_lowest_time_bound == 0
+    u64::from(counts.successes) == counts.answers()
+        && counts.redirects == 0
+        && above_lowest_time_bound == 0
 }
 
 fn has_any_denial(spans: &[Span]) -> bool {
@@ -84,12 +98,21 @@ fn select_spans_since(change: RouteChange<'_>, tested: TestedRequests) -> &[Span
     &spans[spans.partition_point(|span| span.first <= from)..]
 }
 
-fn list_symptoms(tested: TestedRequests, since: RouteCounts, past: &[Stretch]) -> Vec<Symptom> {
+fn list_symptoms(
+    change: RouteChange<'_>,
+    tested: TestedRequests,
+    since: RouteCounts,
+    past: &[Stretch],
+) -> Vec<Symptom> {
     let before = Stretch::sum(past).counts;
     let mut symptoms = Vec::new();
-    // The statuses of a whole node have their own test.
+    // The 5xx of a whole node have their own test.
     if tested != TestedRequests::Node {
-        symptoms.extend([Symptom::ServerErrors, Symptom::Rejections]);
+        symptoms.push(Symptom::ServerErrors);
+    }
+    // A node that cannot tell its routes apart counts as one.
+    if tested != TestedRequests::Node || !change.node.are_known() {
+        symptoms.extend([Symptom::Rejections, Symptom::Redirects]);
     }
     // `Admissions` are requests that pass although they used to be denied. Do not test the total:
     // there, a fix for one configuration would look like denials that vanish.
@@ -203,22 +226,32 @@ impl<'a> Evidence<'a> {
             certainty,
             // For how long a mere suspicion extends the watch.
             patience: self.choose_patience(),
-            lockout: self.locate_lockout(),
+            tested: self.tested,
             figures: self
                 .symptom
                 .describe(self.since, self.before.counts, self.peers_since),
         })
     }
 
-    /// Where clients are locked out, if the symptom is that their requests are rejected.
-    fn locate_lockout(&self) -> Option<Lockout> {
-        let lockout = match self.tested {
-            TestedRequests::Route(key) => Lockout::Route(key),
-            TestedRequests::Pool(key) => Lockout::Pool(key),
-            TestedRequests::Total => Lockout::Total,
-            TestedRequests::Node => Lockout::Node,
+    /// Whether the `rejections` leave no success.
+    fn find_lockout(&self, rejections: &TrafficFinding) -> Option<TrafficFinding> {
+        let node = self.change.node;
+        let from = self.change.from.plus_ms(LATE_SUCCESS_MS);
+        let counts = node.series(self.tested)?.since(node.node_time(from));
+        if rejections.harm != Harm::Rejections || !is_lockout(self.symptom.recount(counts)) {
+            return None;
+        }
+        let has_lasted = node.complete_until().since(from) >= LOCKOUT_MS;
+        let limit = if has_lasted && counts.answers() >= MIN_ROUTE_ANSWERS {
+            Certainty::Clear
+        } else {
+            Certainty::Suspected
         };
-        (self.symptom == Symptom::Rejections).then_some(lockout)
+        Some(TrafficFinding {
+            harm: Harm::LockOut,
+            certainty: rejections.certainty.min(limit),
+            ..rejections.clone()
+        })
     }
 
     /// Whether an outage that peers have too, or a fix, explains the rise.
@@ -275,7 +308,9 @@ impl<'a> Evidence<'a> {
     /// Whether the symptom has spared none of the requests that it could affect.
     fn spares_no_request(&self) -> bool {
         match self.symptom {
-            Symptom::ServerErrors | Symptom::Rejections => self.since.successes == 0,
+            Symptom::ServerErrors | Symptom::Rejections | Symptom::Redirects => {
+                self.symptom.recount(self.since).successes == 0
+            }
             Symptom::Admissions => self.since.denials == 0,
             // Times are not counted by status, so test for as many slow answers as successes.
             Symptom::Slow { .. } => self.share(self.since).hits >= self.since.successes.into(),

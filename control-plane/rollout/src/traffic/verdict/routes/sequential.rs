@@ -28,15 +28,18 @@ pub(crate) fn list_likely_harms(
     before: RouteCounts,
     all_before: RouteCounts,
 ) -> impl Iterator<Item = Harm> {
-    [Symptom::ServerErrors, Symptom::Rejections]
-        .into_iter()
-        .chain(Symptom::find_slowness(before, since))
-        .filter(move |symptom| {
-            let usual =
-                estimate_usual_share(symptom.share_in(before), symptom.share_in(all_before));
-            is_unusual(symptom.share_in(since), usual)
-        })
-        .map(move |symptom| symptom.harm_in(since))
+    [
+        Symptom::ServerErrors,
+        Symptom::Rejections,
+        Symptom::Redirects,
+    ]
+    .into_iter()
+    .chain(Symptom::find_slowness(before, since))
+    .filter(move |symptom| {
+        let usual = estimate_usual_share(symptom.share_in(before), symptom.share_in(all_before));
+        is_unusual(symptom.share_in(since), usual)
+    })
+    .map(move |symptom| symptom.harm_in(since))
 }
 
 fn estimate_usual_share(own: Share, of_all: Share) -> f64 {

@@ -12,6 +12,12 @@ use crate::traffic::verdict::finding::Harm;
 use crate::traffic::verdict::shares::describe_rise;
 use crate::traffic::verdict::time::find_slow_limit_ms;
 
+/// Whether these answers have no success, and mostly no 429: a tight rate limit also denies every
+/// request for a while.
+pub(super) fn is_lockout(counts: RouteCounts) -> bool {
+    counts.successes == 0 && counts.throttled <= counts.client_errors / 2
+}
+
 /// A route's usual time ignores the slowest tenth of its answers.
 const OUTLIER_ONE_IN: u32 = 10;
 
@@ -21,6 +27,8 @@ pub(super) enum Symptom {
     ServerErrors,
     /// 4xx.
     Rejections,
+    /// The log does not say where they lead, so each may be a denial that sends to a login.
+    Redirects,
     /// Any answer but 401 or 403. A rise means that a route admits requests that it used to deny.
     Admissions,
     Slow {
@@ -47,11 +55,21 @@ impl Symptom {
         match self {
             Self::ServerErrors => Share::new(counts.server_errors.into(), answers),
             Self::Rejections => Share::new(counts.client_errors.into(), answers),
+            Self::Redirects => Share::new(counts.redirects.into(), answers),
             Self::Admissions => Share::new(answers.saturating_sub(counts.denials.into()), answers),
             Self::Slow { bound, .. } => {
                 Share::new(counts.slower[bound].into(), counts.timed.into())
             }
         }
+    }
+
+    /// For [`Self::Redirects`], counts them as 4xx and not as successes.
+    pub fn recount(self, mut counts: RouteCounts) -> RouteCounts {
+        if self == Self::Redirects {
+            counts.successes = counts.successes.saturating_sub(counts.redirects);
+            counts.client_errors = counts.client_errors.saturating_add(counts.redirects);
+        }
+        counts
     }
 
     /// Names the harm, given the answers since the change.
@@ -60,7 +78,7 @@ impl Symptom {
         match self {
             Self::ServerErrors if is_mostly_upstream => Harm::UpstreamErrors,
             Self::ServerErrors => Harm::ServerErrors,
-            Self::Rejections => Harm::Rejections,
+            Self::Rejections | Self::Redirects => Harm::Rejections,
             Self::Admissions => Harm::Admissions,
             Self::Slow { .. } => Harm::Slowness,
         }
@@ -82,6 +100,7 @@ impl Symptom {
         match self {
             Self::ServerErrors => "5xx".to_owned(),
             Self::Rejections => "4xx".to_owned(),
+            Self::Redirects => "redirects".to_owned(),
             Self::Admissions => "401 or 403".to_owned(),
             Self::Slow { bound, .. } => format!(
                 "slower than {}",

@@ -18,7 +18,7 @@ use kctl_protocol::routes::{RouteCounts, Span};
 use kctl_protocol::statistics::{Share, Significance};
 use kctl_protocol::time::Timestamp;
 
-use super::symptom::Symptom;
+use super::symptom::{Symptom, is_lockout};
 use super::{DRASTIC, fisher};
 use crate::traffic::verdict::finding::Harm;
 use rates::Rates;
@@ -93,7 +93,7 @@ pub fn find_turns(
     let turns = Harm::ALL.into_iter().filter_map(|harm| {
         let clearest = splits
             .iter()
-            .filter_map(|split| Rise::find(split, harm))
+            .flat_map(|split| Rise::list(split, harm))
             .max_by(|a, b| a.g_statistic.total_cmp(&b.g_statistic))?;
         if !clearest.is_significant(other_routes) || clearest.has_ended(&splits) {
             return None;
@@ -124,14 +124,19 @@ struct Rise<'a> {
 }
 
 impl<'a> Rise<'a> {
-    fn find(split: &'a Split, harm: Harm) -> Option<Self> {
-        let symptom = match harm {
-            Harm::ServerErrors | Harm::UpstreamErrors => Symptom::ServerErrors,
-            Harm::Rejections => Symptom::Rejections,
-            Harm::Admissions => Symptom::Admissions,
-            Harm::Slowness => Symptom::find_slowness(split.before, split.since)?,
-            Harm::Crashes | Harm::Throws => return None,
+    fn list(split: &'a Split, harm: Harm) -> impl Iterator<Item = Self> {
+        let symptoms = match harm {
+            Harm::ServerErrors | Harm::UpstreamErrors => [Some(Symptom::ServerErrors), None],
+            Harm::Rejections => [Some(Symptom::Rejections), Some(Symptom::Redirects)],
+            Harm::Admissions => [Some(Symptom::Admissions), None],
+            Harm::Slowness => [Symptom::find_slowness(split.before, split.since), None],
+            Harm::Crashes | Harm::Throws | Harm::LockOut => [None, None],
         };
+        let symptoms = symptoms.into_iter().flatten();
+        symptoms.filter_map(move |symptom| Self::find(split, harm, symptom))
+    }
+
+    fn find(split: &'a Split, harm: Harm, symptom: Symptom) -> Option<Self> {
         let before = count_hits(harm, symptom, split.before);
         let since = count_hits(harm, symptom, split.since);
         let has_risen = before.total >= MIN_PAST_ANSWERS && since.ratio() > before.ratio();
@@ -216,8 +221,9 @@ impl<'a> Rise<'a> {
         let before_ms = measure_covered_ms(splits.first()?.at, at, gaps);
         // n answers span only n - 1 intervals, so add one.
         let since_ms = measure_covered_ms(at, latest_at, gaps) + mean_interval_ms;
+        let since = self.symptom.recount(since);
         let rates = Rates {
-            before,
+            before: self.symptom.recount(before),
             since,
             time_ratio: since_ms as f64 / before_ms as f64,
         };
@@ -232,8 +238,14 @@ impl<'a> Rise<'a> {
         let doubt_ms = ((doubtful_answers * mean_interval_ms as f64) as u64).min(duration_ms);
         let earlier = spans.iter().filter(|span| span.first < at);
         let last_usual_at = earlier.map(|span| span.last.min(at)).max()?;
+        // The first span may begin with the last usual answers.
+        let later = spans.iter().filter(|span| span.first > at);
+        let later = self.symptom.recount(later.map(|span| span.counts).sum());
         Some(Turn {
-            harm: self.harm,
+            harm: match self.harm {
+                Harm::Rejections if is_lockout(later) => Harm::LockOut,
+                harm => harm,
+            },
             began: last_usual_at..=at.plus_ms(doubt_ms),
             latest_at,
             opens_closed_route: self.harm == Harm::Admissions

@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 
 use kctl_protocol::codes::Code;
+use kctl_protocol::intent::IntendedEffects;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::probe::Probe;
-use kctl_protocol::rehearsal::IntendedEffects;
 use kctl_protocol::spec::Purpose;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::word_enum;
@@ -52,7 +52,7 @@ pub struct Policy {
     /// Nodes on which the former release does harm reload at once, beyond `max_parallel`.
     #[serde(default)]
     pub urgent: bool,
-    /// Effects of the release that the user has declared as intended.
+    /// The effects that the user has accepted. A removal that the user has named has `Open`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub accept: BTreeSet<Accepted>,
     /// For a removal from data planes whose control plane has no agent: a person confirmed that it
@@ -90,11 +90,12 @@ impl Policy {
 }
 
 word_enum! {
-    /// An intended effect of a release, which fails no node.
+    /// A value of `--accept`.
     #[derive(PartialOrd, Ord, Serialize, Deserialize)]
     pub enum Accepted {
         /// More answers with 4xx.
         Rejections = "4xx",
+        ServerErrors = "5xx",
         Slower = "slower",
         /// Requests pass that the former release denied.
         Open = "open",
@@ -107,13 +108,14 @@ word_enum! {
 }
 
 impl Accepted {
-    /// Converts the set into the flags that a node's rehearsal task carries.
     pub fn collect_effects(accepted: &BTreeSet<Self>) -> IntendedEffects {
         IntendedEffects {
             open: accepted.contains(&Self::Open),
             rejections: accepted.contains(&Self::Rejections),
             slower: accepted.contains(&Self::Slower),
             findings: accepted.contains(&Self::Rehearsal),
+            server_errors: accepted.contains(&Self::ServerErrors),
+            limits: false,
         }
     }
 }

@@ -56,6 +56,11 @@ impl Evidence<'_> {
                 let had_no_answers = lowest_before.total == 0;
                 had_no_answers || since.ratio() < lowest_before.ratio()
             }
+            Symptom::Redirects => {
+                let [since, before] = [self.since, self.before.counts]
+                    .map(|counts| success_share(self.symptom.recount(counts)));
+                since.ratio() < before.ratio()
+            }
             Symptom::Admissions => {
                 since.ratio() > success_share(self.before.counts).ratio()
                     && self.were_denials_steady()
@@ -184,7 +189,7 @@ impl Evidence<'_> {
         }
         match self.symptom {
             Symptom::ServerErrors | Symptom::Slow { .. } => true,
-            Symptom::Rejections => self.have_rejections_cost_successes(),
+            Symptom::Rejections | Symptom::Redirects => self.have_rejections_cost_successes(),
             Symptom::Admissions => self.have_denials_become_successes(),
         }
     }
@@ -192,9 +197,9 @@ impl Evidence<'_> {
     /// Whether successes have fallen below `BOTS_MIN_SUCCESS_RATE` times their former rate. A new
     /// bot adds 4xx, but takes no successes away.
     fn have_rejections_cost_successes(&self) -> bool {
-        let before = self.before.counts;
+        let before = self.symptom.recount(self.before.counts);
         let expected = self.extrapolate(before.successes.into());
-        let successes = f64::from(self.since.successes);
+        let successes = f64::from(self.symptom.recount(self.since).successes);
         let have_successes_fallen = successes < BOTS_MIN_SUCCESS_RATE * expected;
         // The standard deviation of a count of random events is its square root.
         let is_sure_loss = expected - successes >= LOSS_DEVIATIONS * expected.sqrt();

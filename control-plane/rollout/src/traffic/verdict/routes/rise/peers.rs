@@ -152,7 +152,9 @@ impl<'a> Evidence<'a> {
         };
         let on_peers = self.share(sum_since(meanwhile, self.tested, self.symptom));
         let are_peers_as_usual = match self.symptom {
-            Symptom::ServerErrors | Symptom::Rejections => self.share(self.peers_since).hits == 0,
+            Symptom::ServerErrors | Symptom::Rejections | Symptom::Redirects => {
+                self.share(self.peers_since).hits == 0
+            }
             // The node admits clients that it used to deny, so the peers must still deny them.
             Symptom::Admissions => self.do_peers_deny(),
             Symptom::Slow { .. } => false,

@@ -1,13 +1,16 @@
-//! Tests when a revision that denies requests becomes a problem, and for how long.
+//! Tests which effects on the clients of single routes take a revision back.
 
-#[path = "denials/later.rs"]
+#[path = "harm/later.rs"]
 mod later;
+#[path = "harm/rates.rs"]
+mod rates;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_admission::change::plan_undo;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
+use kctl_protocol::intent::Effect;
 use kctl_protocol::proto::v1;
 use kctl_protocol::routes::{
     ROUTE_WATCH_MS, RouteCounts, RouteKey, RouteLabel, RouteLedger, RouteReport, RouteScope,
@@ -18,11 +21,9 @@ use kctl_protocol::traffic::TrafficReport;
 use kctl_rollout::lease::LEASE_MS;
 use kctl_rollout::route_watches::{list_changes, recent};
 use kctl_rollout::waiting::WaitingReport;
-use kctl_state::state::Command;
 use kctl_state::state::configs::{
     ConfigRevision, EditSummary, PluginEdits, RevisionEdits, RevisionWatch, WatchOutcome,
 };
-use kctl_state::state::maintenance::GroupChange;
 use kctl_state::state::operation::TrafficCheck;
 use kctl_views::ViewSources;
 
@@ -39,11 +40,12 @@ type Statuses = fn(RouteKey, u64) -> u16;
 const SERVES_ALL: Statuses = |_, _| 200;
 const DENIES_SHOP: Statuses = |route, _| if route == SHOP { 401 } else { 200 };
 
-/// Node 0 gets 10 requests a second, on 30 routes in turn.
+/// Node 0 gets 10 requests a second, on its routes in turn.
 struct Gateway {
     cluster: Cluster,
     ledger: RouteLedger,
     traffic: TrafficReport,
+    routes: u64,
     requests: u64,
     report: WaitingReport,
 }
@@ -61,8 +63,7 @@ fn edit(number: u32, configs: &[(&str, Option<RouteKey>)]) -> ConfigRevision {
             route: route.map(|key| format!("r{key}")),
             ..RouteScope::default()
         };
-        watch.scopes.insert(routes.clone());
-        watch.separate_scopes.insert(scope.clone(), routes);
+        watch.scopes.insert(routes);
         let edits = by_plugin.entry((*plugin).to_owned()).or_default();
         edits.first.push(EditSummary {
             routes: Default::default(),
@@ -91,6 +92,12 @@ fn edit(number: u32, configs: &[(&str, Option<RouteKey>)]) -> ConfigRevision {
 
 fn edit_shop(number: u32) -> ConfigRevision {
     edit(number, &[("key-auth", Some(SHOP))])
+}
+
+fn intending(effect: Effect, mut revision: ConfigRevision) -> ConfigRevision {
+    let watch = revision.watch.as_mut().unwrap();
+    watch.intended = watch.intended.with(effect);
+    revision
 }
 
 fn revert_shop(number: u32, reverted: u32) -> ConfigRevision {
@@ -124,21 +131,30 @@ fn select_routes(scopes: &BTreeSet<RouteScope>) -> RouteSet {
 
 impl Gateway {
     fn new() -> Self {
-        let mut gateway = Self {
+        let mut gateway = Self::without_past(ROUTES);
+        gateway.serve(120, SERVES_ALL);
+        gateway
+    }
+
+    fn without_past(routes: u64) -> Self {
+        Self {
             cluster: Cluster::new(),
             ledger: RouteLedger::default(),
             traffic: TrafficReport {
                 busy: true,
                 ..TrafficReport::default()
             },
+            routes,
             requests: 0,
             report: WaitingReport::default(),
-        };
-        gateway.serve(120, SERVES_ALL);
-        gateway
+        }
     }
 
     fn serve(&mut self, seconds: u64, statuses: Statuses) {
+        self.answer(seconds, &mut |route, request| RouteCounts::of(1, statuses(route, request), None));
+    }
+
+    fn answer(&mut self, seconds: u64, answers: &mut dyn FnMut(RouteKey, u64) -> RouteCounts) {
         for _ in 0..seconds * SLICES_PER_SECOND {
             self.cluster.now = self.cluster.now.plus_ms(SLICE_MS);
             let now = self.cluster.now;
@@ -146,8 +162,8 @@ impl Gateway {
             let mut counts = Counts::default();
             for _ in 0..REQUESTS_PER_SLICE {
                 self.requests += 1;
-                let route = self.requests % ROUTES;
-                let answer = RouteCounts::of(1, statuses(route, self.requests / ROUTES), None);
+                let route = self.requests % self.routes;
+                let answer = answers(route, self.requests / self.routes);
                 self.ledger.record(Some(route), answer, now);
                 counts += Counts::from(answer);
             }
@@ -205,18 +221,28 @@ impl Gateway {
     /// Writes the revision, and serves clients until all watches have ended.
     fn change(&mut self, revision: ConfigRevision, statuses: Statuses) -> WatchOutcome {
         self.write(revision);
+        self.finish_watches(|gateway| gateway.serve(1, statuses))
+    }
+
+    fn finish_watches(&mut self, mut serve_second: impl FnMut(&mut Self)) -> WatchOutcome {
+        let number = self.cluster.newest().number;
         for _ in 0..60 {
-            self.serve(1, statuses);
+            serve_second(self);
             if self.cluster.state.groups[&group()]
                 .configs
                 .open_watches()
                 .next()
                 .is_none()
             {
-                return self.cluster.newest().outcome().unwrap().clone();
+                return self.outcome(number);
             }
         }
         panic!("a watch never ends");
+    }
+
+    fn outcome(&self, number: u32) -> WatchOutcome {
+        let configs = &self.cluster.state.groups[&group()].configs;
+        configs.revision(number).unwrap().outcome().unwrap().clone()
     }
 
     fn sources(&self) -> ViewSources<'_> {
@@ -229,7 +255,7 @@ impl Gateway {
     }
 
     fn list_fixes(&self) -> Vec<String> {
-        self.list_fixes_for(&Code::CONFIG_DENIES)
+        self.list_fixes_for(&Code::REJECTIONS_ROSE)
     }
 
     fn list_fixes_for(&self, code: &Code) -> Vec<String> {
@@ -255,110 +281,75 @@ impl Gateway {
 }
 
 #[test]
-fn a_lockout_of_one_quiet_route_among_thirty_ends_the_watch_early() {
-    for scope in [Some(SHOP), None] {
+fn a_lockout_of_one_quiet_route_among_thirty_takes_the_revision_back() {
+    let to_login: Statuses = |route, _| if route == SHOP { 302 } else { 200 };
+    for (scope, statuses) in [(Some(SHOP), DENIES_SHOP), (None, DENIES_SHOP), (None, to_login)] {
         let mut gateway = Gateway::new();
         let start = gateway.cluster.now;
-        let outcome = gateway.change(edit(1, &[("key-auth", scope)]), DENIES_SHOP);
-        assert_eq!(outcome.harm, None);
-        let figures = outcome.denials.unwrap().figures;
-        assert!(figures.starts_with("on route r7, "), "{figures}");
+        let harm = gateway.change(edit(1, &[("key-auth", scope)]), statuses).harm.unwrap();
+        assert_eq!(harm.code, Code::REJECTIONS_ROSE);
+        assert!(harm.message.contains("on route r7, "), "{harm:?}");
         assert!(gateway.cluster.now.since(start) < ROUTE_WATCH_MS);
-        assert_eq!(gateway.list_fixes(), ["kctl undo 1"]);
     }
 }
 
 #[test]
-fn a_rate_limit_that_rejects_a_few_requests_is_no_lockout() {
-    let outcome = Gateway::new().change(edit(1, &[("rate-limiting", None)]), |route, request| {
-        if (route + request) % 8 == 1 { 429 } else { 200 }
-    });
-    assert_eq!(outcome.denials, None);
+fn a_limit_or_a_blocked_client_is_no_lockout_then_or_later() {
+    let limits: [Statuses; 3] = [
+        |route, request| if (route + request) % 8 == 1 { 429 } else { 200 },
+        |_, _| 429,
+        |_, request| if request % 2 == 0 { 403 } else { 200 },
+    ];
+    for statuses in limits {
+        let mut gateway = Gateway::new();
+        assert_eq!(gateway.change(edit(1, &[("limit", None)]), statuses).harm, None);
+        gateway.serve(60, statuses);
+        assert_eq!(gateway.list_fixes(), [""; 0]);
+    }
 }
 
 #[test]
-fn an_accepted_revision_an_undo_and_a_revision_of_level_five_get_no_denials() {
-    let mut accepted = edit_shop(2);
-    accepted.watch.as_mut().unwrap().accepts_denials = true;
-    let of_level_five = ConfigRevision {
-        edits: None,
-        ..edit_shop(2)
-    };
-    for revision in [accepted, revert_shop(2, 1), of_level_five] {
+fn intended_denials_and_those_of_an_undo_stay_and_are_no_problem() {
+    for revision in [intending(Effect::LockOut, edit_shop(2)), revert_shop(2, 1)] {
         let mut gateway = Gateway::new();
         gateway.change(edit_shop(1), SERVES_ALL);
-        let outcome = gateway.change(revision, |_, _| 401);
-        assert!(outcome.is_worse, "{outcome:?}");
-        assert_eq!(outcome.denials, None);
+        assert_eq!(gateway.change(revision, DENIES_SHOP).harm, None);
+        gateway.serve(60, DENIES_SHOP);
+        assert_eq!(gateway.list_fixes(), [""; 0]);
     }
 }
 
 #[test]
-fn denials_last_while_the_configuration_of_their_route_is_in_effect() {
-    let mut gateway = Gateway::new();
-    gateway.change(
-        edit(1, &[("key-auth", Some(SHOP)), ("cors", Some(BLOG))]),
-        DENIES_SHOP,
-    );
-    assert_eq!(gateway.sources().denials(&group())[0].plugins, ["key-auth"]);
-
-    gateway.change(edit(2, &[("key-auth", Some(BLOG))]), DENIES_SHOP);
-    assert_eq!(gateway.list_fixes(), ["kctl undo 1"]);
-    gateway.change(edit(3, &[("cors", Some(BLOG))]), DENIES_SHOP);
-    assert_eq!(gateway.list_fixes(), ["kctl undo 1 --plugin key-auth"]);
-
-    gateway.change(edit_shop(4), SERVES_ALL);
-    assert!(gateway.list_fixes().is_empty());
-    gateway.change(revert_shop(5, 4), DENIES_SHOP);
-    assert_eq!(gateway.list_fixes(), ["kctl undo 1 --plugin key-auth"]);
-    gateway.change(revert_shop(6, 1), SERVES_ALL);
-    assert!(gateway.list_fixes().is_empty());
+fn one_intended_effect_excuses_no_other() {
+    let outcome = Gateway::new().change(intending(Effect::Opening, edit_shop(1)), DENIES_SHOP);
+    assert_eq!(outcome.harm.unwrap().code, Code::REJECTIONS_ROSE);
 }
 
 #[test]
-fn a_superseded_revision_is_blamed_only_for_its_own_denials() {
-    let mut gateway = Gateway::new();
-    gateway.write(edit_shop(1));
-    gateway.serve(2, DENIES_SHOP);
-    gateway.change(edit(2, &[("cors", Some(BLOG))]), DENIES_SHOP);
-    assert_eq!(gateway.list_fixes(), ["kctl undo 1"]);
-
-    let mut gateway = Gateway::new();
-    gateway.write(edit(1, &[("cors", Some(SHOP))]));
-    gateway.serve(12, SERVES_ALL);
-    gateway.change(edit_shop(2), DENIES_SHOP);
-    assert_eq!(gateway.list_fixes(), ["kctl undo 2"]);
+fn denials_are_asked_for_only_in_the_scope_of_the_new_configuration() {
+    for (asked_route, is_harm) in [(SHOP, false), (BLOG, true)] {
+        let mut revision = edit(1, &[("key-auth", Some(SHOP)), ("jwt", Some(BLOG))]);
+        let scope = RouteScope {
+            route: Some(format!("r{asked_route}")),
+            ..RouteScope::default()
+        };
+        let watch = revision.watch.as_mut().unwrap();
+        watch.asked.insert(Effect::LockOut, [scope].into());
+        let outcome = Gateway::new().change(revision, DENIES_SHOP);
+        assert_eq!(outcome.harm.is_some(), is_harm, "{outcome:?}");
+    }
 }
 
 #[test]
-fn accepted_denials_are_no_problem_and_their_undo_is_no_rescue() {
-    let mut gateway = Gateway::new();
-    gateway.change(edit_shop(1), DENIES_SHOP);
-    assert!(gateway.is_undo_a_rescue());
-
-    let accept = Command::AcceptDenials {
-        group: group(),
-        revisions: BTreeSet::from([1]),
-        reason: String::new(),
-    };
-    gateway.cluster.apply(accept).unwrap();
-    assert!(gateway.list_fixes().is_empty());
-    assert!(!gateway.is_undo_a_rescue());
-}
-
-#[test]
-fn a_group_can_have_denials_undone() {
-    let mut gateway = Gateway::new();
-    let setting = Command::ChangeGroup {
-        group: group(),
-        change: GroupChange::UndoDenials(true),
-        reason: String::new(),
-    };
-    gateway.cluster.apply(setting).unwrap();
-
-    gateway.change(edit_shop(1), DENIES_SHOP);
-    assert_eq!(
-        gateway.cluster.newest().harm().unwrap().code,
-        Code::CONFIG_DENIES
-    );
+fn a_revision_is_not_taken_back_for_the_denials_of_a_later_one() {
+    for later in [edit_shop(2), intending(Effect::LockOut, edit_shop(2))] {
+        let is_intended = later.watch.as_ref().unwrap().intended.rejections;
+        let mut gateway = Gateway::new();
+        gateway.write(edit(1, &[("cors", Some(SHOP))]));
+        gateway.write(later);
+        gateway.serve(25, DENIES_SHOP);
+        assert_eq!(gateway.outcome(2).harm.is_none(), is_intended);
+        let configs = &gateway.cluster.state.groups[&group()].configs;
+        assert_eq!(configs.revision(1).unwrap().harm(), None);
+    }
 }

@@ -51,6 +51,7 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
         Err(exit_code) => return exit_code,
     };
     output::set_verbose(cli.global.verbose);
+    kctl_install::source::trust_network(cli.global.insecure);
     progress::restart_clock();
     let runtime = match tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -143,6 +143,10 @@ fn complete_operation(
     if request.rehearse {
         rehearsal::reduce_to_rehearsal(sources, operation, request.dry_run)?;
     }
+    // An adoption leaves the code as it is.
+    if !request.dry_run && !operation.adopt {
+        sources.ensure_nodes_are_seen(operation)?;
+    }
     Ok(())
 }
 

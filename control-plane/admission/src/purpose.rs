@@ -82,6 +82,10 @@ pub(super) fn assign_to_removal(state: &ClusterState, operation: &mut Operation)
     }
 }
 
+pub(super) fn is_step_of_undo(state: &ClusterState, operation: &Operation) -> bool {
+    find_starting_change(state, operation).is_some_and(|change| change.kind == ChangeKind::Undo)
+}
+
 /// Whether the operation belongs to the undo of a whole change, and that began as a rescue.
 fn is_step_of_rescue(state: &ClusterState, operation: &Operation) -> bool {
     find_starting_change(state, operation).is_some_and(|change| change.is_rescue)

@@ -57,5 +57,8 @@ pub fn remove(sources: ViewSources<'_>, request: &v1::RemoveRequest) -> Result<D
     operation.policy.configs_gone = request.configs_gone;
     // The removal of a plugin that harms clients gets fewer limits.
     purpose::assign_to_removal(state, &mut operation);
+    if !request.dry_run && !purpose::is_step_of_undo(state, &operation) {
+        sources.ensure_nodes_are_seen(&operation)?;
+    }
     Ok(Decision::Start(operation))
 }

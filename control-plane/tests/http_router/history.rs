@@ -154,19 +154,17 @@ async fn markup_in_the_author_and_message_of_a_change_stays_text() {
 }
 
 #[tokio::test]
-async fn without_credentials_no_change_is_undone_or_accepted() {
+async fn without_credentials_no_change_is_undone() {
     let server = Server::start(view_with_throwing_plugin()).await;
     assert!(!server.text("/").await.contains("/history/7/undo"));
-    for verb in ["undo", "accept"] {
-        let response = client()
-            .post(format!("{}/history/7/{verb}", server.url))
-            .header("content-type", "application/x-www-form-urlencoded")
-            .body("form=")
-            .send()
-            .await
-            .unwrap();
-        assert!(response.text().await.unwrap().contains("FORM_OUTDATED"));
-    }
+    let response = client()
+        .post(format!("{}/history/7/undo", server.url))
+        .header("content-type", "application/x-www-form-urlencoded")
+        .body("form=")
+        .send()
+        .await
+        .unwrap();
+    assert!(response.text().await.unwrap().contains("FORM_OUTDATED"));
 }
 
 #[tokio::test]

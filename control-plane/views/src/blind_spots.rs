@@ -1,6 +1,6 @@
 //! Shows what agents cannot see of Kong's requests. kctl judges a change by its effect on requests,
-//! so it warns before a change on nodes with such blind spots. A minor one gets only a note. The
-//! view of each node lists the same blind spots.
+//! so it refuses a change on a busy node whose statuses it cannot see. Other blind spots get a
+//! warning, or only a note. The view of each node lists the same blind spots.
 //!
 //! [`Unseen`] names what an agent cannot see, such as the status or the time of requests, and sorts
 //! the gravest first.
@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::attention::join_names;
 use kctl_protocol::blind_spots::{self, Unseen};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::proto::v1;
 use kctl_protocol::spec::NodeStatus;
@@ -93,32 +95,75 @@ impl<'a> ViewSources<'a> {
         operation: &Operation,
         nodes: &'a BTreeSet<NodeId>,
     ) -> BlindSpotTexts {
+        self.draft_warning(self.list_watched_nodes(operation, nodes))
+            .describe()
+    }
+
+    /// Fails if kctl could not tell whether a change of the group's configurations fails requests.
+    pub fn ensure_group_is_seen(&self, group: &GroupName) -> Result<(), Fault> {
+        self.ensure_statuses_are_seen(self.list_serving_nodes(group), "")
+    }
+
+    /// The same for a new operation. A probe shows a status where the agent sees none of clients.
+    pub fn ensure_nodes_are_seen(&self, operation: &Operation) -> Result<(), Fault> {
+        let policy = &operation.policy;
+        // The harm that an undo is to end may be unseen too.
+        if !policy.rolls_back_harm() || policy.purpose.goes_back() || !policy.probes.is_empty() {
+            return Ok(());
+        }
+        let alternative = match operation.kind {
+            OperationKind::Remove => "",
+            _ => "; or check the release with --probe",
+        };
+        let nodes = operation.nodes();
+        self.ensure_statuses_are_seen(self.list_watched_nodes(operation, &nodes), alternative)
+    }
+
+    fn ensure_statuses_are_seen(
+        &self,
+        nodes: BTreeSet<&NodeId>,
+        alternative: &str,
+    ) -> Result<(), Fault> {
+        let blind = nodes.into_iter().filter_map(|node| {
+            let report = self.fleet.status(node)?.traffic.as_ref()?;
+            let cause = report.blind_spots.statuses.as_ref()?;
+            // A fault of the log may pass, so the change waits for that.
+            (has_had_requests(report) && report.log_fault.is_none()).then_some((node, cause))
+        });
+        let (nodes, causes): (Vec<_>, Vec<_>) = blind.unzip();
+        let Some(cause) = causes.first() else {
+            return Ok(());
+        };
+        let message = format!(
+            "kctl would not see failed requests on {} ({cause}); nothing was changed",
+            join_names(&nodes)
+        );
+        Err(Fault::new(Code::STATUSES_UNSEEN, message).hint(format!(
+            "on the node, `kctl doctor --local` prints the lines that add a log{alternative}; \
+             to go on unchecked, add --no-traffic-check"
+        )))
+    }
+
+    /// The nodes on which an operation that has yet to change `nodes` is checked.
+    fn list_watched_nodes<'n>(
+        &self,
+        operation: &Operation,
+        nodes: &'n BTreeSet<NodeId>,
+    ) -> BTreeSet<&'n NodeId>
+    where
+        'a: 'n,
+    {
         let policy = &operation.policy;
         // `rehearsal_only` marks a dry run.
-        if policy.traffic == TrafficCheck::Off || policy.rehearsal_only {
-            return BlindSpotTexts::default();
-        }
-        // Such an operation cannot affect any request.
-        if nodes.is_empty() || self.installs_unused_plugin(operation) {
-            return BlindSpotTexts::default();
+        let is_unchecked = policy.traffic == TrafficCheck::Off || policy.rehearsal_only;
+        if is_unchecked || nodes.is_empty() || self.installs_unused_plugin(operation) {
+            return BTreeSet::new();
         }
         // A removal deletes configurations, which affects the whole group.
         if operation.kind == OperationKind::Remove {
-            return self.describe_blind_group(&operation.group);
+            return self.list_serving_nodes(&operation.group);
         }
-
-        let warning = self.draft_warning(nodes);
-        // A probe is a test request. It shows a status where the agent sees none of real requests.
-        let needs_probe =
-            warning.causes.contains_key(&Unseen::Statuses) && policy.probes.is_empty();
-        let mut texts = warning.describe();
-        if needs_probe {
-            // A separate line, so that the warning equals that of the command's other steps.
-            texts
-                .warnings
-                .push("without status codes, check releases with --probe".to_owned());
-        }
-        texts
+        nodes.iter().collect()
     }
 
     /// Whether the operation installs a plugin that no Kong has a configuration for. An undo, and

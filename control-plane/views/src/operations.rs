@@ -14,7 +14,7 @@ use kctl_rollout::fleet::Liveness;
 use kctl_rollout::traffic::summary;
 use kctl_state::state::changes::ChangeStep;
 use kctl_state::state::intervene::can_excuse;
-use kctl_state::state::operation::{
+use kctl_state::state::operation::{Phase, 
     NodeStep, NodeVerdict, Operation, OperationStep, StepKind, StepPhase,
 };
 
@@ -81,7 +81,26 @@ impl ViewSources<'_> {
         let change = group.and_then(|group| group.change_of_operation(&operation.id));
         let steps = change.into_iter().flat_map(|change| &change.steps);
         let mut earlier = steps.take_while(|step| !step.operations.contains(&operation.id));
-        earlier.any(ChangeStep::has_parts) || !operation.unrestored_nodes().is_empty()
+        earlier.any(ChangeStep::has_parts)
+            || !operation.unrestored_nodes().is_empty()
+            || self.has_incomplete_return(operation)
+    }
+
+    /// Whether the operation was the last to go back, and a node still has something of the release
+    /// that it has left.
+    fn has_incomplete_return(&self, operation: &Operation) -> bool {
+        let has_gone_back = operation.purpose().goes_back() || operation.phase != Phase::Succeeded;
+        let is_incomplete = |node: &NodeId| {
+            let mut conditions = self
+                .fleet
+                .status(node)
+                .into_iter()
+                .flat_map(|status| &status.conditions);
+            conditions.any(|condition| condition.code == Code::RETURN_INCOMPLETE)
+        };
+        has_gone_back
+            && self.state.ended.iter().next_back() == Some(&operation.id)
+            && operation.nodes().iter().any(is_incomplete)
     }
 
     fn build_operation_view(
@@ -113,7 +132,8 @@ impl ViewSources<'_> {
             method: operation.method.name().into(),
             place: operation.method.directory().into(),
             set_nginx: operation.set_nginx,
-            partial: operation.is_partial(),
+            partial: operation.is_partial()
+                || (operation.phase == Phase::Succeeded && self.has_incomplete_return(operation)),
             leaves_effects: self.leaves_effects(operation),
             excused: interventions::excuse_views(self, operation),
             notes: interventions::note_views(self, operation),

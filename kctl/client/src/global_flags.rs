@@ -45,7 +45,7 @@ pub struct Global {
         add = complete_contexts()
     )]
     pub context: Option<String>,
-    /// Allow unencrypted connections to other machines.
+    /// Allow unencrypted connections to other machines, also for downloads.
     #[arg(
         long,
         global = true,

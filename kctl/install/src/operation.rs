@@ -153,8 +153,11 @@ pub(crate) async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[
         for condition in &node.conditions {
             let code = Code::parse(&condition.code);
             let follows_success = AFTER_SUCCESS.contains(&code) && changed_nodes.contains(&node.id);
-            // A rollback has edited the node's declarative file, or an undo would.
-            if follows_success || code == Code::DECLARATIVE_CONFIG_REVERTED {
+            let is_about_way_back = matches!(
+                code,
+                Code::DECLARATIVE_CONFIG_REVERTED | Code::RETURN_INCOMPLETE
+            );
+            if follows_success || is_about_way_back {
                 let nodes = nodes_by_warning.entry(&condition.message).or_default();
                 nodes.push(&node.id);
             }

@@ -8,6 +8,8 @@ mod destination;
 mod lock;
 mod plan;
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use kctl_client::options::LintPolicyArgs;
 use kctl_client::{CommandOutcome, context, plain_note};
 use kctl_lint::{KongTarget, LintReport, SandboxEvaluator, format_location, instance};
@@ -23,6 +25,13 @@ pub use lock::NewLock;
 #[derive(Debug)]
 pub struct Terminal;
 
+static IS_INSECURE: AtomicBool = AtomicBool::new(false);
+
+/// Applies `--insecure` to all downloads of this command.
+pub fn trust_network(is_insecure: bool) {
+    IS_INSECURE.store(is_insecure, Ordering::Relaxed);
+}
+
 impl SourceHost for Terminal {
     fn lua(&self) -> &dyn Evaluator {
         &SandboxEvaluator
@@ -30,6 +39,10 @@ impl SourceHost for Terminal {
 
     fn config(&self) -> Result<RocksSettings, Fault> {
         context::load_rocks_config()
+    }
+
+    fn trusts_network(&self) -> bool {
+        IS_INSECURE.load(Ordering::Relaxed)
     }
 
     fn report_download(&self, url: &str) {

@@ -1,6 +1,5 @@
 //! The URL of a control plane in Konnect's API.
 
-use std::net::IpAddr;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -31,9 +30,7 @@ impl KonnectAddress {
     }
 
     pub(crate) fn is_loopback(&self) -> bool {
-        let host = self.0.host_str().unwrap_or_default();
-        let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
-        host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
+        kctl_net::endpoint::is_loopback(self.0.host_str().unwrap_or_default())
     }
 
     pub(crate) fn is_encrypted(&self) -> bool {

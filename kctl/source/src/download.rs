@@ -6,8 +6,10 @@ pub mod proxy;
 
 use std::cell::OnceCell;
 use std::path::Path;
+use std::rc::Rc;
 use std::time::Duration;
 
+use kctl_net::endpoint::is_loopback;
 use kctl_net::http;
 use kctl_package::limits::MAX_ARTIFACT;
 use kctl_protocol::codes::Code;
@@ -28,11 +30,15 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Limit for the whole download: the largest archive at 100 KiB a second.
 pub const TIMEOUT: Duration = Duration::from_secs(640);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Downloader {
     pub credentials: RocksCredentials,
+    /// The user trusts the network with `--insecure`.
+    is_insecure: bool,
+    /// The caller compares the file with a digest that it has from elsewhere.
+    is_verified: bool,
     /// Built for the first download.
-    client: OnceCell<HttpClient>,
+    client: Rc<OnceCell<HttpClient>>,
 }
 
 #[derive(Debug)]
@@ -53,11 +59,47 @@ pub struct DownloadResponse {
 }
 
 impl Downloader {
-    pub fn new(credentials: RocksCredentials) -> Self {
+    pub fn new(credentials: RocksCredentials, is_insecure: bool) -> Self {
         Self {
             credentials,
-            client: OnceCell::new(),
+            is_insecure,
+            is_verified: false,
+            client: Rc::default(),
         }
+    }
+
+    /// A downloader for a file whose digest the caller will check, if `is_verified`.
+    #[must_use]
+    pub fn verified(&self, is_verified: bool) -> Self {
+        Self {
+            is_verified,
+            ..self.clone()
+        }
+    }
+
+    /// Fails if others on the network could replace the code at `url`, or read its credentials.
+    pub fn ensure_protected(&self, url: &Url) -> Result<(), Fault> {
+        let is_plain = matches!(url.scheme(), "http" | "git");
+        if !is_plain || self.is_insecure || is_loopback(url.host_str().unwrap_or_default()) {
+            return Ok(());
+        }
+        let has_secret =
+            !url.username().is_empty() || self.credentials.authorization_for(url)?.is_some();
+        let (risk, alternative) = match (has_secret, self.is_verified) {
+            (true, _) => ("read its credentials", ""),
+            (false, false) => (
+                "replace the code",
+                ", or pin the file with --sha256 or a lock",
+            ),
+            (false, true) => return Ok(()),
+        };
+        let message = format!(
+            "{} is not encrypted, so others could {risk}",
+            redact_url(url)
+        );
+        Err(Fault::new(Code::INSECURE_ADDRESS, message).hint(format!(
+            "use https://{alternative}; on a trusted network, add --insecure"
+        )))
     }
 
     /// Downloads a file of at most `limit` bytes.
@@ -124,6 +166,7 @@ impl Downloader {
                 FailureKind::Refused
             };
             let to_failure = |fault| failure_kind.of(fault);
+            self.ensure_protected(&url)?;
             let mut request = self
                 .client(&url)
                 .map_err(to_failure)?

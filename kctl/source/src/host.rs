@@ -15,6 +15,9 @@ pub trait SourceHost: std::fmt::Debug {
     /// `CONFIG_INVALID`.
     fn config(&self) -> Result<RocksSettings, Fault>;
 
+    /// Whether code and credentials may travel without encryption.
+    fn trusts_network(&self) -> bool;
+
     /// Reports that a download begins.
     fn report_download(&self, url: &str);
 

@@ -17,8 +17,9 @@
 
 mod file;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use kctl_kong::logs::error_log::{ErrorLog, LogMark};
 use kctl_kong::process::{self, ProcessId, ProcessTree};
@@ -62,6 +63,17 @@ pub struct AdapterState {
     /// Where the error logs ended when kong.conf was changed for the next master.
     #[serde(default)]
     start_log: Vec<LogMark>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub incomplete_returns: BTreeMap<PluginName, IncompleteReturn>,
+}
+
+/// Kong has gone back to `release`, but still has something of a later one.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct IncompleteReturn {
+    pub release: Digest,
+    pub message: String,
+    /// When a Kong without a database had last stored a configuration.
+    pub config_written_at: Option<SystemTime>,
 }
 
 /// A configuration that was sent to the master with a HUP.

@@ -14,6 +14,7 @@
 //! reports no failure that the shutdown has caused. `secrets.read` learns the secret values in
 //! Kong, so that an error which quotes one is masked.
 
+pub(crate) mod after_return;
 pub(crate) mod dropped_values;
 pub(crate) mod enact;
 pub(crate) mod preconditions;

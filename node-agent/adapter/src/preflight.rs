@@ -212,5 +212,5 @@ fn can_skip_configs(failure: &Failure, level: Preflight, checks: &ConfigChecks) 
 }
 
 fn is_rollback(checks: &ConfigChecks) -> bool {
-    checks.values().all(|check| check.goes_back)
+    checks.values().all(|check| check.purpose.goes_back())
 }

@@ -215,12 +215,12 @@ fn select_config_checks(plugins: &Grants, wanted: &WantedPlugins, spec: &NodeSpe
 }
 
 fn build_config_check(plugin: &PluginName, spec: &NodeSpec) -> ConfigCheck {
-    let goes_back = spec.purpose(plugin).goes_back();
+    let purpose = spec.purpose(plugin);
     ConfigCheck {
-        goes_back,
+        purpose,
         // An earlier release may lack fields that are configured now. That must not block a
         // rollback.
-        may_drop_values: goes_back || spec.may_drop_values.contains(plugin),
+        may_drop_values: purpose.goes_back() || spec.may_drop_values.contains(plugin),
     }
 }
 

@@ -19,35 +19,55 @@ pub fn find(
     coming: &Schema,
     config: &Map<String, Value>,
 ) -> BTreeSet<String> {
+    fill(running, coming, &mut config.clone())
+}
+
+/// Like [`find`], but also writes these defaults into `config`.
+pub fn fill(
+    running: Option<&Schema>,
+    coming: &Schema,
+    config: &mut Map<String, Value>,
+) -> BTreeSet<String> {
     let running = running.map(|schema| &schema.config);
-    unset_in_record(running, &coming.config, &mut config.clone(), "config")
+    let default = |field: &SchemaField| read_in_place_of_default(field).and(field.default.clone());
+    replace_in_record(running, &coming.config, config, "config", default)
 }
 
 /// Sets the late defaults in `config` to what the plugin would read from the cache, mostly null. A
 /// Kong that loads the result from a file then behaves like one that has only reloaded.
 pub fn unset(schema: &Schema, config: &mut Map<String, Value>) {
-    unset_in_record(None, &schema.config, config, "config");
+    replace_in_record(
+        None,
+        &schema.config,
+        config,
+        "config",
+        read_in_place_of_default,
+    );
 }
 
-/// Writes into `given` what Kong reads in place of each late default, and returns their paths.
-fn unset_in_record(
+/// The value to write for a field that the cache lacks; `None` if its default is not late.
+type Replacement = fn(&SchemaField) -> Option<Value>;
+
+/// Writes a value into `given` for each late default, and returns their paths.
+fn replace_in_record(
     running: Option<&RecordSchema>,
     coming: &RecordSchema,
     given: &mut Map<String, Value>,
     path: &str,
+    replacement: Replacement,
 ) -> BTreeSet<String> {
     let mut late = BTreeSet::new();
     for (name, field) in &coming.fields {
         let path = format!("{path}.{name}");
         let former = running.and_then(|record| record.fields.get(name));
         if let Some(value) = given.get_mut(name).filter(|value| !value.is_null()) {
-            late.extend(unset_in_value(former, field, value, &path));
+            late.extend(replace_in_value(former, field, value, &path, replacement));
             continue;
         }
         // The field has no value. If the running release has a default for it, Kong would have
         // stored that. So the user has set it to null on purpose, and no default is missing.
         let was_unset_by_user = former.is_some_and(|former| former.default.is_some());
-        if !was_unset_by_user && let Some(value) = read_in_place_of_default(field) {
+        if !was_unset_by_user && let Some(value) = replacement(field) {
             given.insert(name.clone(), value);
             late.insert(path);
         }
@@ -56,11 +76,12 @@ fn unset_in_record(
 }
 
 /// Descends into the records within `value`. `former` is its field in the running release.
-fn unset_in_value(
+fn replace_in_value(
     former: Option<&SchemaField>,
     field: &SchemaField,
     value: &mut Value,
     path: &str,
+    replacement: Replacement,
 ) -> BTreeSet<String> {
     let former = former.map(|former| &former.kind);
     let (element, values): (_, Vec<_>) = match (&field.kind, value) {
@@ -69,7 +90,7 @@ fn unset_in_value(
                 Some(FieldKind::Record(record)) => Some(record),
                 _ => None,
             };
-            return unset_in_record(running, record, given, path);
+            return replace_in_record(running, record, given, path, replacement);
         }
         (FieldKind::Map(element), Value::Object(map)) => (element, map.values_mut().collect()),
         (FieldKind::Array(element) | FieldKind::Set(element), Value::Array(list)) => {
@@ -86,7 +107,7 @@ fn unset_in_value(
     let path = format!("{path}.*");
     values
         .into_iter()
-        .flat_map(|value| unset_in_value(former_element, element, value, &path))
+        .flat_map(|value| replace_in_value(former_element, element, value, &path, replacement))
         .collect()
 }
 

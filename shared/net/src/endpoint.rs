@@ -44,12 +44,17 @@ pub fn check_bind(address: SocketAddr, allow_remote: bool) -> Result<(), Fault> 
 /// `INSECURE_ADDRESS`, or `ADDRESS_INVALID` for another form of URL.
 pub fn check_dial(url: &str, insecure: bool) -> Result<(), Fault> {
     let host = host_of(url)?;
-    let loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    if insecure || loopback || is_encrypted(url) {
+    if insecure || is_loopback(host) || is_encrypted(url) {
         Ok(())
     } else {
         Err(insecure_address("dialling", url))
     }
+}
+
+/// `host` is a name, or an address with or without brackets.
+pub fn is_loopback(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
 /// The host in `url`: an address without brackets, or a name.

@@ -5,10 +5,10 @@
 
 mod client_text;
 mod database_outage;
-mod denials;
 mod everyday;
 mod faults;
 mod groupwide;
+mod intent;
 mod lua_errors;
 mod overlap;
 mod rehearsal;
@@ -60,6 +60,13 @@ fn find_problem(cluster: &Cluster, code: &str) -> Option<Value> {
         .iter()
         .find(|item| item["code"] == code)
         .cloned()
+}
+
+/// Waits until kctl knows that it does not see the statuses of a node with traffic.
+fn wait_until_blind(cluster: &Cluster) {
+    until("status to name the missing log", || {
+        find_problem(cluster, "STATUSES_UNSEEN")
+    });
 }
 
 /// A cluster with release 1.0.0 of the plugin on a route whose upstream answers.

@@ -120,6 +120,9 @@ impl ConfigApi {
         self.member.view(|sources| {
             // The request's id must not belong to another request already.
             ensure_no_second_effect(sources, &update.group, &update.key)?;
+            if update.needs_rehearsal() && !comparison.changes.is_empty() {
+                sources.ensure_group_is_seen(&update.group)?;
+            }
             update.ensure_plugins_not_busy(sources, &comparison)
         })?;
         let revision = self

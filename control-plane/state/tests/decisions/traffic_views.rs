@@ -116,9 +116,13 @@ fn a_change_warns_once_of_the_blind_spots_that_matter() {
     assert_eq!(attention(&world), usual_attention);
 
     report_of(&mut world, 1).blind_spots.statuses = Some("off".into());
-    let [warning, advice] = warnings(&world).try_into().unwrap();
+    let [warning] = warnings(&world).try_into().unwrap();
     assert!(warning.starts_with(&format!("{}: kctl does not see status codes", node(1))));
-    assert!(advice.ends_with("--probe"));
+    let idle = world.sources().ensure_nodes_are_seen(world.operation());
+    assert!(idle.is_ok());
+    report_of(&mut world, 1).busy = true;
+    let refusal = world.sources().ensure_nodes_are_seen(world.operation());
+    assert_eq!(refusal.unwrap_err().code, Code::STATUSES_UNSEEN);
     let item = attention(&world).pop().unwrap();
     assert_eq!(item.code, "STATUSES_UNSEEN");
     assert!(!item.is_error());

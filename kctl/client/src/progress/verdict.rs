@@ -118,6 +118,8 @@ fn print_final_state(view: &OperationView) {
         note!("▲ partial: everything was restored except the configuration named above.");
     } else if !unproven.is_empty() {
         note!("▲ not proven on the nodes named above: start Kong there, then: kctl status");
+    } else if view.partial && view.excused.is_empty() && view.leaves_effects {
+        note!("▲ partial: the former release is back, but not all that it needs; see: kctl status");
     } else if view.partial {
         note!(
             "▲ partial: the excused nodes catch up when they can; \

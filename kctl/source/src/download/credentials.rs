@@ -11,7 +11,7 @@ use reqwest::Url;
 use reqwest::header::HeaderValue;
 
 /// The entries of `[rocks.credentials]`: the URL of a server, and the file with its secret.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct RocksCredentials(pub Vec<(Url, PathBuf)>);
 
 impl RocksCredentials {

@@ -26,18 +26,14 @@ impl FetchedSources {
     pub(super) async fn add_url(&mut self, url: &Url) -> Result<(), FetchError> {
         let redacted_url = download::redact_url(url);
         self.servers().host.report_download(&redacted_url);
-        let answer = self
-            .catalog
-            .servers
-            .http
-            .fetch_file(url, MAX_ARTIFACT)
-            .await?;
+        // A bundle's lock covers only the bundle's rocks, not the command's other downloads.
+        let lock = self.catalog.lock.as_ref().filter(|file| !file.is_bundled);
+        let has_digest = lock.is_some() || self.required_digest().is_some();
+        let http = self.catalog.servers.http.verified(has_digest);
+        let answer = http.fetch_file(url, MAX_ARTIFACT).await?;
 
         let sha256 = Digest::of(&answer.body);
-        // A bundle's lock covers only the bundle's rocks, not the command's other downloads.
-        if let Some(file) = &self.catalog.lock
-            && !file.is_bundled
-        {
+        if let Some(file) = lock {
             ensure_download_matches_lock(file, &redacted_url, sha256)?;
         }
         self.new_lock.downloads.push(LockedDownload {

@@ -255,9 +255,9 @@ impl RockCatalog {
         let lock_entry = self.find_in_lock(name);
         let locked_source = lock_entry.and_then(|(_, locked)| locked.source.as_ref());
         let locked_commit = locked_source.and_then(|source| source.commit.as_deref());
-        let (bytes, source) = rockspec
-            .fetch_sources(&self.servers.http, locked_commit)
-            .await?;
+        let has_digest = lock_entry.is_some() || rock.info.source.md5.is_some();
+        let http = self.servers.http.verified(has_digest);
+        let (bytes, source) = rockspec.fetch_sources(&http, locked_commit).await?;
 
         if let Some((lock, _)) = lock_entry {
             let locked_source = locked_source

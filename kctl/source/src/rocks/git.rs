@@ -42,6 +42,11 @@ impl Repository {
         Some(Self { url })
     }
 
+    /// `None` for scp's form of an address.
+    pub fn url(&self) -> Option<reqwest::Url> {
+        self.url.parse().ok()
+    }
+
     pub fn is_local(&self) -> bool {
         self.url.starts_with("file://")
     }

@@ -48,7 +48,12 @@ impl Rockspec<'_> {
         commit: Option<&str>,
     ) -> Result<(Vec<u8>, LockedSource), Fault> {
         match Repository::parse(&self.source.url) {
-            Some(repository) => self.pack_repository(&repository, commit).await,
+            Some(repository) => {
+                if let Some(url) = repository.url() {
+                    http.verified(commit.is_some()).ensure_protected(&url)?;
+                }
+                self.pack_repository(&repository, commit).await
+            }
             None => self.pack_archive(http).await,
         }
     }

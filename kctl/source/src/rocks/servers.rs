@@ -97,7 +97,7 @@ impl Servers {
             // Paths on the command line are relative to the working directory.
             (given, _) => (ListSource::CommandLine, parse_all(given, Path::new(""))?),
         };
-        let http = Downloader::new(credentials);
+        let http = Downloader::new(credentials, host.trusts_network());
         let list = deduplicate(list);
         Ok(Self {
             host,

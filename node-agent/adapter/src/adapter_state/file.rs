@@ -17,7 +17,8 @@ use kctl_protocol::spec::Failure;
 use kctl_reconcile::wanted::WantedPlugins;
 use parking_lot::Mutex;
 
-use super::{AdapterState, Load, PendingEdit, Proof};
+use super::{AdapterState, IncompleteReturn, Load, PendingEdit, Proof};
+use kctl_protocol::name::PluginName;
 
 const FILE_NAME: &str = "kong.json";
 /// Number of reloads that are remembered. Older ones have no workers left in practice.
@@ -214,6 +215,22 @@ impl AdapterStateFile {
     /// Records that the edit in progress was undone before the running Kong changed.
     pub fn clear_pending_edit(&self) -> Result<(), Failure> {
         self.update("kong.taken-back", |state| state.pending = None)
+    }
+
+    /// Records what the plugin's return to a former release has left open; `None` for nothing.
+    pub fn record_return(
+        &self,
+        plugin: &PluginName,
+        incomplete: Option<IncompleteReturn>,
+    ) -> Result<(), Failure> {
+        if self.snapshot().incomplete_returns.get(plugin) == incomplete.as_ref() {
+            return Ok(());
+        }
+        self.update("kong.returned", |state| {
+            let returns = &mut state.incomplete_returns;
+            returns.remove(plugin);
+            returns.extend(incomplete.map(|incomplete| (plugin.clone(), incomplete)));
+        })
     }
 
     /// Records that migrations are about to begin on this node, or that they are finished.

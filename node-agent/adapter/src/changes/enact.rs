@@ -34,6 +34,7 @@ use tokio::time::timeout;
 
 use self::database::reload_through_outages;
 use self::plan::ChangePlan;
+use super::after_return::complete_return;
 use super::dropped_values::{find_dropped_values, optional_request_timeout};
 use super::prove::current_state::{prove_current_state, prove_once_started};
 use super::reload::ReloadFailure;
@@ -121,6 +122,9 @@ impl Changer {
             .lock()
             .replace_dropped_values(intent, dropped_values);
         self.node.learn_running_schemas().await;
+        if intent.purpose.goes_back() {
+            Box::pin(complete_return(&self.node, before, wanted)).await;
+        }
         Ok(())
     }
 
@@ -293,6 +297,7 @@ impl Changer {
             );
             return EnactError::RollbackPending(Failure { message, ..failure });
         }
+        Box::pin(complete_return(&self.node, plan.wanted, plan.before)).await;
 
         if failure.code == Code::IN_USE_NOT_ENABLED && is_posted(&self.node, &plan.prepared) {
             // During the reload, `POST /config` brought a configuration that uses a removed plugin.

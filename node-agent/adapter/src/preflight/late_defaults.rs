@@ -5,18 +5,19 @@
 //! Some defaults of the new one arrive late, with the next configuration; [`late_defaults`] says
 //! which.
 //!
-//! kctl cannot supply them. Before the reload, the old workers reject the unknown field. After it,
-//! the new workers already take requests.
+//! kctl cannot supply them in time. Before the reload, the old workers reject the unknown field.
+//! After it, the new workers already take requests. Only the way back accepts that moment.
 
 use std::collections::BTreeSet;
 
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::config_cache;
 use kctl_kong_config::late_defaults;
+use kctl_kong_config::schema::Schema;
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
-use kctl_protocol::spec::{Failure, KongRole};
+use kctl_protocol::spec::{Failure, KongRole, Purpose};
 use kctl_reconcile::gateway::ConfigChecks;
 use kctl_reconcile::wanted::WantedPlugins;
 use serde_json::{Map, Value};
@@ -48,7 +49,12 @@ impl ScratchTester {
         for (plugin, config_check) in checks {
             // A control plane checks on behalf of its data planes, which may have no agent. It
             // skips a return to a former release, whose values their caches may still have.
-            let is_affected = is_cached || (has_data_planes && !config_check.goes_back);
+            let is_affected = match config_check.purpose {
+                Purpose::Rescue => false,
+                // The agent posts the defaults right after the reload.
+                Purpose::Return => is_cached && !is_posted(&self.node, &prepared),
+                Purpose::DryRun | Purpose::Change | Purpose::Fix => is_cached || has_data_planes,
+            };
             if !is_affected || !replaces_release(plugin, wanted, &running, &prepared) {
                 continue;
             }
@@ -116,11 +122,8 @@ impl ScratchTester {
             running_schema = answer.unwrap_or_default();
         }
 
-        let mut late = BTreeSet::new();
-        for config in read_cached_configs(&self.node, plugin, prepared).await {
-            let fields = late_defaults::find(running_schema.as_ref(), &new_schema, &config);
-            late.extend(fields);
-        }
+        let running = running_schema.as_ref();
+        let late = list_late_defaults(&self.node, plugin, prepared, running, &new_schema).await;
         if late.is_empty() {
             return Ok(());
         }
@@ -130,9 +133,25 @@ impl ScratchTester {
     }
 }
 
+/// The defaults of the schema `coming` that the configurations lack, which Kong has stored under
+/// the schema `running`.
+pub(crate) async fn list_late_defaults(
+    node: &KongNode,
+    plugin: &PluginName,
+    prepared: &KongEnv,
+    running: Option<&Schema>,
+    coming: &Schema,
+) -> BTreeSet<String> {
+    let configs = read_cached_configs(node, plugin, prepared).await;
+    let configs = configs.iter();
+    configs
+        .flat_map(|config| late_defaults::find(running, coming, config))
+        .collect()
+}
+
 /// Whether a reload takes the entities from a cache. On a data plane of Kong 2, it does not: that
 /// parses its configuration again.
-fn has_cached_config(node: &KongNode, prepared: &KongEnv) -> bool {
+pub(crate) fn has_cached_config(node: &KongNode, prepared: &KongEnv) -> bool {
     let is_data_plane = prepared.role() == KongRole::DataPlane && prepared.dialect.is_3_or_later();
     is_data_plane || is_posted(node, prepared)
 }

@@ -61,6 +61,17 @@ impl AdminApi {
         Ok(schemas)
     }
 
+    /// Empties this node's `kong.cache`, as each new configuration does.
+    pub async fn purge_cache(&self) -> Result<(), Failure> {
+        const PATH: &str = "/cache";
+        let (status, body) = self.send(Method::DELETE, PATH, None).await?;
+        if status.is_success() {
+            Ok(())
+        } else {
+            Err(status_failure(PATH, status, &body))
+        }
+    }
+
     /// Loads the whole configuration, unless Kong already runs it. An empty result means success.
     /// Any other has the plugin entities that Kong rejects, by id, and Kong has loaded nothing.
     ///

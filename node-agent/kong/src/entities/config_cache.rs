@@ -92,9 +92,10 @@ pub fn read_version(prefix: &Path, prepared: &KongEnv) -> Option<CacheVersion> {
     Some(Snapshot::open(&locate_data_plane_lmdb(prefix, prepared)?)?.version)
 }
 
-/// When the data plane last stored a configuration. This works for an encrypted cache too.
+/// When a Kong without a database last stored a configuration. This works for an encrypted cache
+/// too.
 pub fn read_write_time(prefix: &Path, prepared: &KongEnv) -> Option<SystemTime> {
-    let path = locate_data_plane_lmdb(prefix, prepared).unwrap_or_else(|| prefix.join(LEGACY_FILE));
+    let path = locate_lmdb(prefix, prepared).unwrap_or_else(|| prefix.join(LEGACY_FILE));
     path.metadata().ok()?.modified().ok()
 }
 

@@ -73,9 +73,9 @@ pub type ConfigChecks = BTreeMap<PluginName, ConfigCheck>;
 
 #[derive(Clone, Debug, Default)]
 pub struct ConfigCheck {
-    /// The change returns to a former release. If that holds for all plugins, the preflight may
-    /// pass although their configurations cannot be read.
-    pub goes_back: bool,
+    /// If all plugins go back to a former release, the preflight may pass although their
+    /// configurations cannot be read.
+    pub purpose: Purpose,
     /// The preflight accepts the loss of any configured value for which the new release has no
     /// field. Otherwise it accepts that only for values that are the running release's defaults.
     pub may_drop_values: bool,

@@ -63,16 +63,16 @@ fn an_excused_node_delays_the_second_part_but_not_other_plugins() {
     );
 
     cluster.kctl(&["node", "unhold", "kong-2"]).ok();
-    until("the second part to run", || {
-        kong_migrations(&cluster, "list")
-            .contains("tabled: 000_base, 001_drops\n")
-            .then_some(())
+    until("kong-2 to catch up", || {
+        let version = cluster.loaded_version(&cluster.node("kong-2"), "tabled")?;
+        (version == "2.0.0").then_some(())
     });
-    assert_eq!(
-        cluster
-            .loaded_version(&cluster.node("kong-2"), "tabled")
-            .as_deref(),
-        Some("2.0.0")
+    // The second part would wait for ten minutes, but the next migration needs it.
+    cluster.install(&release("tabled", 3)).ok();
+    let migration_list = kong_migrations(&cluster, "list");
+    assert!(
+        migration_list.contains("tabled: 000_base, 001_drops, 002_more\n"),
+        "{migration_list}"
     );
 }
 
@@ -123,6 +123,13 @@ fn migrations_outlive_a_rollback_and_a_finished_teardown_bars_the_way_back() {
     assert_says(&cluster.install_with(&changed, &["--dry-run"]), warning);
     assert_says(&cluster.install(&changed), warning);
     assert!(!wait_for_settled_problems(&cluster).contains("TEARDOWN_PENDING"));
+    // The teardown waits, so the way back is open until the next migration.
+    undo(&cluster, &["--dry-run"]).ok();
+    let third = with_migrations(root, "tabled", "3.0.0", &MIGRATIONS);
+    cluster.install(&third).ok();
+    let undo = |cluster: &Cluster, flags: &[&str]| {
+        cluster.install_with(&first, &[&["--allow-downgrade"], flags].concat())
+    };
 
     let reloads = cluster.sighup_count(&node);
     let code = "MIGRATION_IRREVERSIBLE";

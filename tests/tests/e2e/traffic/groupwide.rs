@@ -90,15 +90,10 @@ fn a_configuration_that_throws_or_fails_requests_is_undone() {
 }
 
 #[test]
-fn a_configuration_that_denies_or_meets_an_outage_is_only_reported() {
+fn accepted_denials_and_an_outage_of_the_upstream_are_only_reported() {
     let LiveRoute { cluster, upstream } = &start_with_managed_config(1);
     let _clients = start_clients(&cluster.nodes());
-    // Denying requests may be the purpose of the change, so kctl only warns.
-    let output = set_header(cluster, "x-denies", &[]);
-    let printed = format!("{}{}", output.stdout, output.stderr);
-    assert_eq!(printed.matches("undo: ").count(), 1, "{printed}");
-    let stdout = output.ok();
-    assert!(stdout.contains("\n▲ Changed"), "{stdout}");
+    let stdout = set_header(cluster, "x-denies", &["--accept", "4xx"]).ok();
     assert!(stdout.contains("were 4xx"), "{stdout}");
 
     let stdout = cluster.kctl(&["undo", "-y"]).ok();

@@ -149,11 +149,8 @@ fn without_an_access_log_the_status_codes_come_from_the_prometheus_plugin() {
     let node = &cluster.nodes()[0];
     restart_with_settings(node, &[("proxy_access_log", "off")]);
     let _clients = start_clients(&cluster.nodes());
-    let stdout = install(cluster, "1.0.1", "", &[]).ok();
-    assert!(
-        stdout.contains("status codes not measured on kong-1"),
-        "{stdout}"
-    );
+    super::wait_until_blind(cluster);
+    install(cluster, "1.0.1", "", &[]).fails_with("STATUSES_UNSEEN");
 
     let body = json!({"name": "prometheus", "config": {"status_code_metrics": true}});
     assert_eq!(
@@ -171,8 +168,8 @@ fn without_an_access_log_the_status_codes_come_from_the_prometheus_plugin() {
     let mut patch = 1;
     until("the counters to be read", || {
         patch += 1;
-        let stdout = install(cluster, &format!("1.0.{patch}"), "", &[]).ok();
-        (!stdout.contains("status codes not measured")).then_some(())
+        let output = install(cluster, &format!("1.0.{patch}"), "", &[]);
+        (output.code == 0 && !output.stdout.contains("status codes not measured")).then_some(())
     });
     install(cluster, "2.0.0", &access_phase(FAILS), &[]).fails_with("ERRORS_ROSE");
 }

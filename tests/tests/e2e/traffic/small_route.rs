@@ -197,15 +197,20 @@ fn configurations_and_removals_are_judged_on_their_routes() {
 }
 
 #[test]
-fn a_silenced_log_is_named_before_and_after_a_change() {
+fn a_silenced_log_stops_a_release_that_has_no_probe() {
     let LiveRoute { cluster, .. } = &LiveRoute::start(1, "");
     // `proxy_access_log` still names a file, but nginx writes nothing there.
     restart_with_settings(&cluster.nodes()[0], &[("nginx_proxy_access_log", "off")]);
     let _clients = super::start_clients(&cluster.nodes());
 
+    super::wait_until_blind(cluster);
+    let reloads = super::reload_counts(cluster);
     let output = install(cluster, "1.0.1", "", &[]);
     assert_contains(&output.stderr, "nginx_proxy_access_log");
-    let stdout = output.ok();
+    output.fails_with("STATUSES_UNSEEN");
+    assert_eq!(super::reload_counts(cluster), reloads);
+
+    let stdout = install(cluster, "1.0.1", "", &["--probe", "GET /r"]).ok();
     assert_contains(&stdout, "status codes not measured on kong-1");
     for claim in ["served as before", "no traffic seen", "no request ran"] {
         assert!(!stdout.contains(claim), "{stdout}");

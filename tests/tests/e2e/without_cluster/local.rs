@@ -160,7 +160,7 @@ fn install_rollback_removal_and_undo_each_take_one_command() {
 }
 
 #[test]
-fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
+fn a_harmful_configuration_is_undone_each_time_and_refused_without_an_access_log() {
     let code = "function Handler:access(conf) assert(conf.header ~= 'bad') \
         return kong.response.exit(200) end";
     let local_kong = start_with_plugin(code);
@@ -202,7 +202,10 @@ fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
             log == "off",
             "{output:?}"
         );
-        output.fails_with("↺ Rolled back");
+        output.fails_with(match log {
+            "off" => "STATUSES_UNSEEN",
+            _ => "↺ Rolled back",
+        });
         wait_for_version(&local_kong, Some("1.0.0"));
     }
 }

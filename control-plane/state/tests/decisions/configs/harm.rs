@@ -151,7 +151,9 @@ impl Gateway {
     }
 
     fn serve(&mut self, seconds: u64, statuses: Statuses) {
-        self.answer(seconds, &mut |route, request| RouteCounts::of(1, statuses(route, request), None));
+        self.answer(seconds, &mut |route, request| {
+            RouteCounts::of(1, statuses(route, request), None)
+        });
     }
 
     fn answer(&mut self, seconds: u64, answers: &mut dyn FnMut(RouteKey, u64) -> RouteCounts) {
@@ -283,10 +285,17 @@ impl Gateway {
 #[test]
 fn a_lockout_of_one_quiet_route_among_thirty_takes_the_revision_back() {
     let to_login: Statuses = |route, _| if route == SHOP { 302 } else { 200 };
-    for (scope, statuses) in [(Some(SHOP), DENIES_SHOP), (None, DENIES_SHOP), (None, to_login)] {
+    for (scope, statuses) in [
+        (Some(SHOP), DENIES_SHOP),
+        (None, DENIES_SHOP),
+        (None, to_login),
+    ] {
         let mut gateway = Gateway::new();
         let start = gateway.cluster.now;
-        let harm = gateway.change(edit(1, &[("key-auth", scope)]), statuses).harm.unwrap();
+        let harm = gateway
+            .change(edit(1, &[("key-auth", scope)]), statuses)
+            .harm
+            .unwrap();
         assert_eq!(harm.code, Code::REJECTIONS_ROSE);
         assert!(harm.message.contains("on route r7, "), "{harm:?}");
         assert!(gateway.cluster.now.since(start) < ROUTE_WATCH_MS);
@@ -302,7 +311,10 @@ fn a_limit_or_a_blocked_client_is_no_lockout_then_or_later() {
     ];
     for statuses in limits {
         let mut gateway = Gateway::new();
-        assert_eq!(gateway.change(edit(1, &[("limit", None)]), statuses).harm, None);
+        assert_eq!(
+            gateway.change(edit(1, &[("limit", None)]), statuses).harm,
+            None
+        );
         gateway.serve(60, statuses);
         assert_eq!(gateway.list_fixes(), [""; 0]);
     }

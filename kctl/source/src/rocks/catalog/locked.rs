@@ -55,8 +55,9 @@ impl RockCatalog {
         server: &RocksServer,
         attempts: &mut FailedAttempts,
     ) -> Result<Option<Rock>, Fault> {
+        let http = self.servers.http.verified(true);
         let download = server
-            .fetch_file(&self.servers.http, &file.to_string(), MAX_COMPRESSED)
+            .fetch_file(&http, &file.to_string(), MAX_COMPRESSED)
             .await;
         let bytes = match download {
             Ok(bytes) => bytes,

@@ -12,6 +12,7 @@ use kctl_protocol::spec::{Failure, KongState};
 use kctl_reconcile::gateway::KongObservation;
 
 use super::Observer;
+use crate::changes::after_return::list_incomplete_returns;
 
 /// Why this machine cannot cut a temporary Kong off from the network, if it cannot. That depends on
 /// the kernel, so it is checked only once.
@@ -48,6 +49,7 @@ impl Observer {
             // Kong has started, so the reason why it could not is out of date.
             self.notices.lock().start_obstacle = None;
             warnings.extend(self.migrator.warn_if_unfinished());
+            warnings.extend(list_incomplete_returns(&self.node));
         }
         warnings.extend(self.notices.lock().warnings());
         warnings.extend(ISOLATION_FAILURE.clone());

@@ -227,6 +227,7 @@ fn has_fix_in_catalogue(code: &Code) -> bool {
                 | Code::DISK_FULL
                 | Code::ERROR_LOG_UNREADABLE
                 | Code::POST_REJECTED
+                | Code::RETURN_INCOMPLETE
                 | Code::TRAFFIC_UNSEEN
                 | Code::RENEWAL_FAILED
                 | Code::CERTIFICATE_EXPIRING

@@ -40,6 +40,8 @@ const TIMEOUT: &str = "100s";
 const MAX_OLD_WORKER_SETS: usize = 4;
 /// A new configuration denies the wrong keys of the checks, which succeeded until then.
 const ACCEPT_DENIALS: &str = "--accept=4xx";
+/// A file may lack configurations that deny requests.
+const ACCEPT_OPENINGS: &str = "--accept=open";
 /// Lets a flawed release or value past its rehearsal, so that only traffic can show the flaw.
 const ACCEPT_REHEARSAL: &str = "--accept=rehearsal";
 /// Enough requests for kctl to see that a node has traffic.
@@ -618,7 +620,11 @@ impl User {
         self.kctl_at_once(&diff, FINDINGS);
         self.reviewed_plan = self.output.clone();
         self.kctl(
-            &[&["apply", "-f", path, "-y", ACCEPT_DENIALS], options].concat(),
+            &[
+                &["apply", "-f", path, "-y", ACCEPT_DENIALS, ACCEPT_OPENINGS],
+                options,
+            ]
+            .concat(),
             SUCCESS,
         );
         self.kctl_at_once(&diff, SUCCESS);

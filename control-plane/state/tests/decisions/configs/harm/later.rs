@@ -80,6 +80,10 @@ fn a_plugin_that_throws_for_every_request_of_a_route_soon_after_its_change_is_un
         let mut gateway = Gateway::new();
         gateway.change(edit(1, &[(plugin, Some(SHOP))]), SERVES_ALL);
         gateway.serve(calm_seconds, SERVES_ALL);
-        assert_eq!(list_undone(&mut gateway, statuses), undone, "{plugin} {calm_seconds}");
+        assert_eq!(
+            list_undone(&mut gateway, statuses),
+            undone,
+            "{plugin} {calm_seconds}"
+        );
     }
 }

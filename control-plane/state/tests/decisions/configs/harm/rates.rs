@@ -40,8 +40,17 @@ fn is_stopped(scenario: &Scenario, rng: &mut SmallRng) -> bool {
     let trouble_from = rng.random_range(PAST_SECONDS - 3..=PAST_SECONDS + 3);
     let mut second = 0;
     let mut serve_second = |gateway: &mut Gateway| {
-        let events = [(scenario.change, PAST_SECONDS), (scenario.trouble, trouble_from)];
-        let events = events.map(|(event, from)| if second >= from { event } else { Event::Nothing });
+        let events = [
+            (scenario.change, PAST_SECONDS),
+            (scenario.trouble, trouble_from),
+        ];
+        let events = events.map(|(event, from)| {
+            if second >= from {
+                event
+            } else {
+                Event::Nothing
+            }
+        });
         gateway.answer(1, &mut |route, _| {
             let events = if route == 0 { &events[..] } else { &[] };
             draw_answer(events, wrong_keys, rng)
@@ -80,9 +89,12 @@ fn draw_answer(events: &[Event], wrong_keys: f64, rng: &mut SmallRng) -> RouteCo
 
 /// Counts the stopped revisions. `KCTL_TEST_ROLLOUTS` sets their number, which it returns too.
 fn count_stopped(what: &str, draw: impl Fn(&mut SmallRng) -> Scenario) -> (u64, u64) {
-    let total = std::env::var("KCTL_TEST_ROLLOUTS").map_or(REVISIONS, |count| count.parse().unwrap());
+    let total =
+        std::env::var("KCTL_TEST_ROLLOUTS").map_or(REVISIONS, |count| count.parse().unwrap());
     let seeds = (0..total).map(SmallRng::seed_from_u64);
-    let stopped = seeds.map(|mut rng| u64::from(is_stopped(&draw(&mut rng), &mut rng))).sum();
+    let stopped = seeds
+        .map(|mut rng| u64::from(is_stopped(&draw(&mut rng), &mut rng)))
+        .sum();
     println!("{stopped} of {total} stopped: {what}");
     (stopped, total)
 }

@@ -37,19 +37,15 @@ impl User {
     pub(super) fn deny_and_accept(&mut self, before: &Model) {
         let clients = self.start_valid_clients(before);
         clients.wait_for_more_requests(STEADY_REQUESTS);
-        self.try_config(
-            Route::Left,
-            &[&format!("word={}", before.new_key())],
-            SUCCESS,
-        );
+        let value = format!("word={}", before.new_key());
+        self.try_config(Route::Left, &[&value], OPERATION_FAILED);
+        self.try_config(Route::Left, &[&value, ACCEPT_DENIALS], SUCCESS);
 
         let status = self.gateway.status();
-        checks::assert_fixes_parse(&status);
         assert!(
-            checks::problem_codes(&status).contains(&"CONFIG_DENIES"),
-            "status does not name the denials\n{status:#}"
+            !checks::problem_codes(&status).contains(&"REJECTIONS_ROSE"),
+            "status warns of accepted denials\n{status:#}"
         );
-        self.kctl_at_once(&["config", "accept"], SUCCESS);
     }
 
     /// Sends the requests on which a latent flaw throws, and runs the fix that `status` prints.

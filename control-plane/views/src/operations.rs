@@ -14,8 +14,8 @@ use kctl_rollout::fleet::Liveness;
 use kctl_rollout::traffic::summary;
 use kctl_state::state::changes::ChangeStep;
 use kctl_state::state::intervene::can_excuse;
-use kctl_state::state::operation::{Phase, 
-    NodeStep, NodeVerdict, Operation, OperationStep, StepKind, StepPhase,
+use kctl_state::state::operation::{
+    NodeStep, NodeVerdict, Operation, OperationStep, Phase, StepKind, StepPhase,
 };
 
 use crate::rehearsal;

@@ -1,6 +1,5 @@
 //! The URL of a control plane in Konnect's API.
 
-
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use reqwest::Url;

@@ -58,6 +58,11 @@ impl Files<'_> {
                 .await
             {
                 Ok(()) => continue,
+                // These files are the user's, who may edit them. Kong's test decides if they load.
+                Err(fault) if release.method.is_in_place() => {
+                    tracing::warn!("{fault}");
+                    continue;
+                }
                 Err(fault) if is_best_effort => tracing::warn!("{fault}"),
                 Err(fault) => return Err(fault),
             }

@@ -165,6 +165,7 @@ fn route(worker: &Rc<WorkerState>, request: &Incoming, segments: &[&str]) -> Opt
     Some(match segments {
         [] => allow_only(Method::GET, &|| root::root(worker, request)),
         ["status"] => allow_only(Method::GET, &|| Ok((200, root::status(worker)))),
+        ["cache"] => allow_only(Method::DELETE, &|| root::purge_cache(worker)),
         ["config"] => config::handle(worker, request),
         ["plugins", "enabled"] => allow_only(Method::GET, &|| root::enabled(worker)),
         ["schemas", ..] if !version::is_at_least(1, 2, 0) => return None,

@@ -15,6 +15,7 @@ mod rehearsal;
 mod releases;
 mod rescue;
 mod small_route;
+mod way_back;
 
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, KctlOutput, get};

@@ -339,6 +339,7 @@ impl<'a> Planner<'a> {
         v1::ChangeStepRequest {
             configs: Some(v1::ConfigStepRequest {
                 no_traffic_check: policy.no_traffic_check,
+                accept: policy.accept.clone(),
                 max_watch_ms: policy.max_watch_ms,
                 overwrite: self.request.overwrite,
                 to_revision,

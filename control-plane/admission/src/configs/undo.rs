@@ -33,6 +33,8 @@ pub fn build_revert(
         base,
         check: choose_revert_check(undo, index, options),
         max_watch_ms: options.max_watch_ms,
+        // The request for the undo has passed this check.
+        intended: super::parse_intended(&options.accept).unwrap_or_default(),
         // A return to a whole revision has no conflicts, and so needs no hint.
         command: step.reverts.map(|_| suggest_repeat(state, group, undo)),
         ..build_update(group, undo, index, request)
@@ -89,7 +91,6 @@ fn suggest_repeat(state: &ClusterState, name: &GroupName, undo: &ChangeRecord) -
 }
 
 /// Chooses how traffic is checked after step `index` of `undo`, which restores configurations.
-/// Never `Enforce`: a rollback would bring back what the user wants to get rid of.
 fn choose_revert_check(
     undo: &ChangeRecord,
     index: usize,
@@ -100,7 +101,9 @@ fn choose_revert_check(
     let is_within_rescue = undo.is_rescue && !is_last_step;
     if options.no_traffic_check || is_within_rescue {
         TrafficCheck::Off
-    } else {
+    } else if undo.is_rescue || !is_last_step || undo.steps[index].takes_back.is_some() {
         TrafficCheck::Report
+    } else {
+        TrafficCheck::Enforce
     }
 }

@@ -42,6 +42,7 @@ use finding::TrafficFinding;
 
 pub(super) use time::estimate::latency_ms;
 pub use time::estimate_latency_ms;
+pub(super) use time::small_route::find_slow_route;
 
 /// Finds everything that is or may be worse since the change, gravest first.
 pub fn judge(change: NodeChangeTraffic<'_>) -> Vec<TrafficFinding> {

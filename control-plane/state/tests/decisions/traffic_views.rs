@@ -1,6 +1,7 @@
 //! Tests what people see of the agents' traffic reports: the table of the plugin's routes, and
 //! warnings about blind spots. Each test edits the reports that the leader has.
 
+use kctl_protocol::codes::Code;
 use kctl_protocol::route_table::RouteResultTable;
 use kctl_protocol::routes::{RouteCounts, RouteLabel, RouteLedger, RouteReport, RouteSet};
 use kctl_protocol::timeline::{Counts, Slice};

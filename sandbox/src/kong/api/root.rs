@@ -29,6 +29,13 @@ const SHARED_DICTS: [(&str, &str, &str); 11] = [
     ("prometheus_metrics", "5.00", "0.04"),
 ];
 
+/// Answers `DELETE /cache`. Unlike in Kong, each worker has its own cache, and a reload empties it.
+pub fn purge_cache(worker: &Rc<WorkerState>) -> Answer {
+    let purge = worker.engine.lua().load("kong.cache:purge()").exec();
+    purge.map_err(|_| ApiError::unexpected())?;
+    Ok((204, Value::Null))
+}
+
 /// Answers `GET /` with the fields that the simulated version of Kong has.
 pub fn root(worker: &Rc<WorkerState>, request: &Incoming) -> Answer {
     let host = worker.engine.host();

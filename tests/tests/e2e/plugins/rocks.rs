@@ -27,13 +27,18 @@ use tempfile::TempDir;
 struct Home {
     directory: TempDir,
     proxy: WebServer,
+    trusts_network: bool,
 }
 
 impl Home {
     fn with_rocks(rocks: &[TestRock]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let proxy = WebServer::start(&directory.path().join("public"), None);
-        let home = Self { directory, proxy };
+        let home = Self {
+            directory,
+            proxy,
+            trusts_network: true,
+        };
         home.configure("servers = ['server']");
         for rock in rocks {
             rock.publish(&home.path("server"));
@@ -61,6 +66,7 @@ impl Home {
             .env("HOME", self.directory.path())
             .env("KCTL_CONFIG", self.path("config.toml"));
         command
+            .env("KCTL_INSECURE", self.trusts_network.to_string())
             .env("all_proxy", &self.proxy.url)
             .env("no_proxy", "127.0.0.1");
         command

@@ -43,12 +43,18 @@ pub(in crate::traffic) fn judge(
 
 fn judge_whole_node(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<TrafficFinding> {
     let peer_histories: Vec<_> = peers.iter().map(|peer| peer.history).collect();
-    let mut findings = verdict::judge(NodeChangeTraffic {
+    let change = NodeChangeTraffic {
         node: node.traffic.history,
         at: node.changed_at,
         from: node.counts_from,
         peers: &peer_histories,
-    });
+    };
+    let mut findings = verdict::judge(change);
+    if let Some(routes) = node.routes
+        && !verdict::has_success_rate_risen(change.node, change.at)
+    {
+        findings.extend(verdict::find_slow_route(change, routes));
+    }
     for finding in &mut findings {
         if finding.harm == Harm::Crashes {
             finding.figures += &format!("; the last one exited {}", node.traffic.report.last_crash);

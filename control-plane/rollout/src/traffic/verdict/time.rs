@@ -11,12 +11,13 @@
 //! change, while brief slowness is `Suspected` and only prolongs the watch.
 //!
 //! [`estimate`] derives the latency from the requests in flight, so this needs no access log. Times
-//! from that log are judged in [`super::routes`].
+//! from that log are judged in [`super::routes`], and [`small_route`] makes up for their lack.
 
 mod baseline;
 mod chance;
 pub(super) mod estimate;
 mod peers;
+pub(super) mod small_route;
 mod windows;
 
 use kctl_protocol::evidence::format_latency;

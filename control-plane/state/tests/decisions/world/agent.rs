@@ -231,7 +231,7 @@ impl Agent {
             .is_some_and(|spec| !spec.rehearsals.is_empty())
         {
             self.rehearsals.insert(grant, self.finds.clone());
-            if let Some(failure) = describe_failure(&plugin(), &self.finds) {
+            if let Some(failure) = describe_failure(plugin(), &self.finds) {
                 self.failures.insert(grant, failure);
                 return;
             }

@@ -294,3 +294,25 @@ fn with_a_lock_any_server_may_supply_the_same_bytes() {
     assert!(report.contains(&private.url), "{report}");
     assert!(!report.contains(PUBLIC), "{report}");
 }
+
+#[test]
+fn plain_http_needs_a_digest_and_carries_no_credentials() {
+    let home = Home {
+        trusts_network: false,
+        ..Home::with_rocks(&[])
+    };
+    let rock = TestRock::plugin("guard", "1.0-1", &[], None).publish(&home.path("public"));
+    let file = rock.file_name().unwrap().to_str().unwrap();
+    let digest = kctl_protocol::digest::Digest::of(&std::fs::read(&rock).unwrap());
+    let pack = |source: &str| home.kctl_plugin(&format!("pack {source} --file packed.rock"));
+
+    for source in [
+        format!("{PUBLIC}/{file}"),
+        format!("kong-plugin-guard --rocks-server {PUBLIC}"),
+        format!("http://me:secret@luarocks.org/{file} --sha256 {digest}"),
+    ] {
+        assert_fails_with(&pack(&source), &["INSECURE_ADDRESS", "--insecure"]);
+    }
+    assert!(home.proxy.take_requests().is_empty());
+    pack(&format!("{PUBLIC}/{file} --sha256 {digest}")).ok();
+}

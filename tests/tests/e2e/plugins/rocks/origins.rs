@@ -25,6 +25,7 @@ fn kctl_with_servers(cluster: &Cluster, servers: &str, line: &str) -> KctlOutput
         .env("KCTL_CONFIG", config)
         .env("XDG_CACHE_HOME", cluster.temp());
     command
+        .env("KCTL_INSECURE", "true")
         .env("http_proxy", &proxy.url)
         .env("https_proxy", &proxy.url)
         .env("no_proxy", "127.0.0.1");

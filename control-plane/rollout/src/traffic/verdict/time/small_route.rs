@@ -1,0 +1,232 @@
+//! Finds a small route that has become slow or hangs, on a quiet node, without times in the log.
+//!
+//! Such a route hardly moves the node's mean latency. But each of its slow requests stays in
+//! flight, where the agent's readings count it. By Little's law, the additional requests in flight,
+//! divided by the route's rate, are the time that each request has gained.
+
+use kctl_protocol::evidence::format_latency;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::{Counts, History};
+
+use super::baseline::MIN_BASELINE_REQUESTS;
+use super::estimate::{find_lowest_reading, mean_in_flight};
+use crate::traffic::verdict::change::{NodeChangeTraffic, measure_baseline, measure_just_before};
+use crate::traffic::verdict::finding::{Certainty, Harm, Patience, TrafficFinding};
+use crate::traffic::verdict::routes::{MIN_ROUTE_ANSWERS, NodeRoutes, TestedRequests};
+
+/// Three windows of this length must be slow in a row.
+const WINDOW_MS: u64 = 4_000;
+const MIN_READINGS: u64 = 3;
+/// With more requests in flight than this, chance hides those of a small route.
+const MAX_USUAL_IN_FLIGHT: f64 = 1.0;
+const MIN_ADDED_IN_FLIGHT: f64 = 0.3;
+const MIN_ADDED_MS: f64 = 500.0;
+/// The mean reading lies at least this far above the lowest if the added requests come and go. A
+/// websocket or one long download stays.
+const MIN_TURNOVER: f64 = 0.1;
+
+/// A route is stuck if its answers are rarer than before by this factor, and this many are missing.
+const STUCK_FACTOR: f64 = 3.0;
+const MIN_MISSING_ANSWERS: f64 = 6.0;
+/// The time before the change that gives a route's usual rate.
+const ROUTE_PAST_MS: u64 = 20_000;
+
+/// The answers of one changed route.
+struct RouteFlow<'a> {
+    name: &'a str,
+    has_times: bool,
+    /// Since the change.
+    answers: u64,
+    usual_per_ms: f64,
+}
+
+impl RouteFlow<'_> {
+    /// Whether its clients wait so long that they send far less, or get no answer at all.
+    fn is_stuck(&self, ms: u64) -> bool {
+        let (answers, expected) = (self.answers as f64, self.usual_per_ms * ms as f64);
+        answers * STUCK_FACTOR <= expected && expected - answers >= MIN_MISSING_ANSWERS
+    }
+}
+
+pub(in crate::traffic) fn find_slow_route(
+    change: NodeChangeTraffic<'_>,
+    routes: NodeRoutes<'_>,
+) -> Option<TrafficFinding> {
+    let (at, from) = (routes.node_time(change.at), routes.node_time(change.from));
+    let flows = routes.watched.listed.values().map(|route| {
+        let past = route.series.between(at.minus_ms(ROUTE_PAST_MS)..at);
+        RouteFlow {
+            name: &route.label.name,
+            has_times: routes.report.blind_spots.times.is_none(),
+            answers: route.series.since(from).answers(),
+            usual_per_ms: past.answers() as f64 / ROUTE_PAST_MS as f64,
+        }
+    });
+    judge_flows(change, flows)
+}
+
+fn judge_flows<'a>(
+    change: NodeChangeTraffic<'_>,
+    routes: impl Iterator<Item = RouteFlow<'a>>,
+) -> Option<TrafficFinding> {
+    let usual = UsualLoad::measure(change.node, change.at)?;
+    let history = change.comparable_history();
+    let since = history.since(change.from);
+    // Requests also wait for an upstream that is down.
+    if since.upstream_errors > 0 || usual.moving > MAX_USUAL_IN_FLIGHT {
+        return None;
+    }
+    let added = usual.find_added(since)?;
+    let latest = history.since(change.from.max(history.until.minus_ms(WINDOW_MS)));
+    usual.find_added(latest)?;
+    let is_shared = |peer: &History<'_>| {
+        let usual = UsualLoad::measure(*peer, change.at);
+        usual.is_some_and(|usual| usual.find_added(peer.since(change.from)).is_some())
+    };
+    if change.peers.iter().any(is_shared) {
+        return None;
+    }
+
+    let added_ms = |answers: u64| added * since.ms as f64 / answers.max(1) as f64;
+    // Logged times are judged elsewhere, but a request that hangs is not logged.
+    let route = routes
+        .filter(|route| added_ms(route.answers) >= MIN_ADDED_MS)
+        .filter(|route| !route.has_times || route.answers == 0)
+        .max_by_key(|route| (route.is_stuck(since.ms), route.answers))?;
+    let is_stuck = route.is_stuck(since.ms);
+    let has_evidence = is_stuck || route.answers >= MIN_ROUTE_ANSWERS;
+    let certainty = if since.ms < 3 * WINDOW_MS {
+        Certainty::Suspected
+    } else if has_evidence && usual.is_lastingly_exceeded(history, !is_stuck) {
+        Certainty::Clear
+    } else {
+        return None;
+    };
+    let effect = match route.answers {
+        0 => "has had no answer".to_owned(),
+        answers => format!(
+            "seems to take {} longer",
+            format_latency(added_ms(answers) as u64)
+        ),
+    };
+    Some(TrafficFinding {
+        harm: Harm::Slowness,
+        certainty,
+        patience: Patience::OfRoute,
+        tested: TestedRequests::Total,
+        figures: format!(
+            "{added:.1} more requests are in flight since the change, and route {} {effect}",
+            route.name
+        ),
+    })
+}
+
+/// The requests that a node had in flight before a change.
+struct UsualLoad {
+    mean: f64,
+    /// The part of `mean` that is not always there.
+    moving: f64,
+    requests_per_ms: f64,
+}
+
+impl UsualLoad {
+    fn measure(node: History<'_>, at: Timestamp) -> Option<Self> {
+        let past = measure_baseline(node, at);
+        if past.readings < MIN_READINGS || past.requests < MIN_BASELINE_REQUESTS {
+            return None;
+        }
+        let mean =
+            mean_in_flight(past, 0.0).max(mean_in_flight(measure_just_before(node, at), 0.0));
+        Some(Self {
+            mean,
+            moving: mean - find_lowest_reading(node.up_to(at), at.minus_ms(past.ms)),
+            requests_per_ms: past.requests as f64 / past.ms.max(1) as f64,
+        })
+    }
+
+    /// The additional requests in flight, if neither chance nor more traffic explains them.
+    fn find_added(&self, window: Counts) -> Option<f64> {
+        let growth = window.requests as f64 / (self.requests_per_ms * window.ms.max(1) as f64);
+        let added = mean_in_flight(window, self.mean);
+        let limit = MIN_ADDED_IN_FLIGHT + self.moving * growth.max(1.0);
+        (window.readings >= MIN_READINGS && added >= limit).then_some(added)
+    }
+
+    /// Whether each of the last three windows has additional requests.
+    fn is_lastingly_exceeded(&self, node: History<'_>, needs_turnover: bool) -> bool {
+        (0..3).all(|age| {
+            let history = node.up_to(node.until.minus_ms(age * WINDOW_MS));
+            let window = history.last(WINDOW_MS);
+            let lowest = find_lowest_reading(history, history.until.minus_ms(WINDOW_MS));
+            self.find_added(window).is_some()
+                && (!needs_turnover || mean_in_flight(window, lowest) >= MIN_TURNOVER + self.moving)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kctl_protocol::timeline::{SLICE_MS, Slice, Timeline};
+
+    use super::*;
+
+    const CHANGED_AT: u64 = 30_000;
+    const WATCHED_MS: u64 = 13_000;
+
+    /// A node with 20 requests a second. `in_flight` gives the reading at each time since the change.
+    fn record(in_flight: impl Fn(u64) -> u64) -> Timeline {
+        let mut timeline = Timeline::default();
+        for end in (SLICE_MS..=CHANGED_AT + WATCHED_MS).step_by(SLICE_MS as usize) {
+            let read = |at: u64| at.checked_sub(CHANGED_AT + 1).map_or(0, &in_flight);
+            let readings = [read(end - SLICE_MS / 2), read(end)];
+            let slice = Slice {
+                counts: Counts {
+                    requests: 10,
+                    readings: 2,
+                    in_flight: readings.iter().sum(),
+                    ..Counts::default()
+                },
+                least_in_flight: readings.into_iter().min(),
+                is_reload: end == CHANGED_AT + SLICE_MS,
+                ..Slice::default()
+            };
+            timeline.push(slice, Timestamp(end));
+        }
+        timeline
+    }
+
+    fn is_stopped(node: &Timeline, peer: &Timeline, answers: u64) -> bool {
+        let change = NodeChangeTraffic {
+            node: node.ending_at(node.until),
+            at: Timestamp(CHANGED_AT),
+            from: Timestamp(CHANGED_AT),
+            peers: &[peer.ending_at(peer.until)],
+        };
+        let route = RouteFlow {
+            name: "r",
+            has_times: false,
+            answers,
+            usual_per_ms: 0.001,
+        };
+        judge_flows(change, [route].into_iter()).is_some_and(|finding| finding.is_clear())
+    }
+
+    #[test]
+    fn only_slow_requests_of_the_changed_route_stop_a_change() {
+        let calm = record(|_| 0);
+        let with_pauses = record(|ms| u64::from(ms % 1_700 < 1_200));
+        let every_second = record(|ms| 1 + u64::from(ms % 1_000 < 300));
+        assert!(is_stopped(&with_pauses, &calm, 8));
+        assert!(is_stopped(&every_second, &calm, 12));
+        assert!(is_stopped(&record(|_| 1), &calm, 0), "a request that hangs");
+
+        assert!(
+            !is_stopped(&with_pauses, &with_pauses, 8),
+            "a slow upstream"
+        );
+        assert!(!is_stopped(&with_pauses, &calm, 200), "a quick route");
+        assert!(!is_stopped(&record(|_| 1), &calm, 8), "a websocket");
+        let download = record(|ms| u64::from((2_000..11_500).contains(&ms)));
+        assert!(!is_stopped(&download, &calm, 8));
+    }
+}

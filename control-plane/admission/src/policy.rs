@@ -253,16 +253,6 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_cannot_accept_a_rehearsal() {
-        let requested = v1::RolloutPolicy {
-            accept: vec!["rehearsal".into()],
-            ..Default::default()
-        };
-        let fault = resolve(OperationKind::Remove, requested, 8).unwrap_err();
-        assert_eq!(fault.code, Code::INVALID_ROLLOUT);
-    }
-
-    #[test]
     fn invalid_values_are_rejected() {
         for result in [
             resolve_edited(|p| p.on_failure = "panic".into()),

@@ -11,6 +11,7 @@ use kctl_protocol::spec::NodeStatus;
 use kctl_protocol::spec::migration::Migration;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::batch;
+use kctl_state::state::migrations::MigrationProgress;
 use kctl_state::state::model::{ClusterState, Node};
 use kctl_state::state::operation::{Operation, OperationStep, Phase, StepKind};
 
@@ -19,6 +20,9 @@ use crate::round::PlanningRound;
 use crate::traffic::is_harmed;
 use crate::traffic::later::AFTER_CHANGE_MS;
 use crate::waiting::WaitingOn;
+
+/// A node reports an outstanding teardown within this time of its upgrade.
+const REPORT_DELAY_MS: u64 = 10_000;
 
 /// Whether `node` may finish its migrations: every node of its group and of its database has
 /// reported that it runs no other release of the plugins with migrations, and no operation is about
@@ -86,9 +90,7 @@ pub fn is_teardown_deferred(
         let installed = state.plugin(&upgrade.group, &upgrade.plugin);
         upgrade.phase == Phase::Succeeded
             && upgrade.previous.is_some()
-            && list_new(upgrade)
-                .iter()
-                .any(|migration| migration.has_teardown)
+            && has_due_teardown(state, upgrade)
             && installed.is_some_and(|plugin| plugin.release == Some(upgrade.release))
             && !list_nodes(upgrade).is_empty()
     });
@@ -105,6 +107,15 @@ pub fn is_teardown_deferred(
                 .is_some_and(|at| now.since(at) < AFTER_CHANGE_MS)
                 || nodes.any(|node| is_harmed(state, fleet, node, &upgrade.plugin, now))
         })
+}
+
+fn has_due_teardown(state: &ClusterState, upgrade: &Operation) -> bool {
+    let group = state.groups.get(&upgrade.group);
+    let applied = group.and_then(|group| group.migrations.get(&upgrade.plugin));
+    applied.into_iter().flatten().any(|applied| {
+        applied.migration.has_teardown
+            && matches!(&applied.progress, MigrationProgress::Due(id) if *id == upgrade.id)
+    })
 }
 
 fn list_new(operation: &Operation) -> Vec<&Migration> {
@@ -164,6 +175,9 @@ pub fn is_teardown_waiting(
     if operations.any(|other| has_migrated_after(other, install)) {
         return false;
     }
+    let is_report_due = install
+        .finished_at
+        .is_some_and(|at| now.since(at) < REPORT_DELAY_MS);
     let mut has_waiting_node = false;
     for (node, _) in state.nodes_of(&install.group) {
         let Some(status) = fleet.status(node) else {
@@ -172,7 +186,9 @@ pub fn is_teardown_waiting(
         let plugin = status.plugins.get(&install.plugin);
         let loaded = plugin.and_then(|plugin| plugin.loaded.as_ref());
         if loaded.is_some_and(|release| release.digest == install.release) {
-            if !has_unfinished_migrations(status) || may_finish(state, fleet, node, now) {
+            let is_unfinished = has_unfinished_migrations(status)
+                || (is_report_due && is_teardown_deferred(state, fleet, node, now));
+            if !is_unfinished || may_finish(state, fleet, node, now) {
                 return false;
             }
             has_waiting_node = true;

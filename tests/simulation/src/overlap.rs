@@ -202,12 +202,9 @@ fn check_end(
 
 fn can_tell_apart(harmless: &UserChange, harmful: &UserChange, trouble: &Trouble) -> bool {
     let harmed = harmful.actions.iter().filter(|action| action.is_harmful());
-    let shares_route = harmed.flat_map(Action::route).any(|route| {
-        harmless
-            .actions
-            .iter()
-            .any(|own| own.route() == Some(route))
-    });
+    let shares_route = harmed
+        .map(Action::route)
+        .any(|route| harmless.actions.iter().any(|own| own.route() == route));
     let are_values = [harmless, harmful]
         .iter()
         .all(|change| matches!(change.actions[..], [Action::Set(_)]));

@@ -150,7 +150,7 @@ fn settings_from_the_environment_are_kept() {
 }
 
 #[test]
-fn migrations_run_before_the_first_reload_and_finish_after_the_last() {
+fn migrations_run_before_the_first_reload_and_their_teardown_waits() {
     let cluster = Cluster::start(1, 3);
     let root = cluster.temp();
     let list_migrations =
@@ -168,19 +168,17 @@ fn migrations_run_before_the_first_reload_and_finish_after_the_last() {
     );
     use_on_route(&cluster, "tabled");
 
-    // The new migration has a second part, which runs once all nodes have the release.
+    // The new migration has a second part, which waits while an undo is likely.
     let upgrade = plugins::with_migrations(
         root,
         "tabled",
         "2.0.0",
         &[("000_base", false), ("001_more", true)],
     );
-    cluster.install(&upgrade).ok();
-    until("the second part to run", || {
-        list_migrations(&node)
-            .contains("tabled: 000_base, 001_more\n")
-            .then_some(())
-    });
+    let output = cluster.install(&upgrade);
+    assert!(output.stderr.contains("teardown"), "{output:?}");
+    output.ok();
+    assert!(list_migrations(&node).contains("Pending migrations:\ntabled: 001_more"));
 
     // A removal names the plugin's tables, also in a batch.
     cluster

@@ -68,7 +68,7 @@ impl Group {
 fn five_rare_requests_show_a_total_failure_and_one_its_end() {
     for (harm, harmed) in [
         (Harm::ServerErrors, answer(500)),
-        (Harm::Rejections, answer(403)),
+        (Harm::LockOut, answer(403)),
         (Harm::Slowness, RouteCounts::of(1, 200, Some(1_200))),
     ] {
         for seed in 0..200 {
@@ -115,7 +115,7 @@ fn denied_clients_that_retry_are_no_bot() {
     for _ in 0..180 {
         group.serve(1_000, answer(403));
     }
-    assert_eq!(group.list_harms(), [Harm::Rejections]);
+    assert_eq!(group.list_harms(), [Harm::LockOut]);
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn uniform_answers_are_harm_unless_the_other_client_has_left() {
     for (remaining, pause_ms, expected) in [
         (200, 1_000, vec![Harm::Admissions]),
         (200, 2_000, vec![]),
-        (401, 1_000, vec![Harm::Rejections]),
+        (401, 1_000, vec![Harm::LockOut]),
         (401, 2_000, vec![]),
     ] {
         let mut group = Group::new(0);

@@ -5,12 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use kctl_protocol::codes::Code;
 use kctl_protocol::name::{GroupName, PluginName};
 use kctl_protocol::proto::v1;
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_rollout::undo::UndoPlanner;
-use kctl_state::state::changes::ChangeRecord;
 use kctl_state::state::changes::effects::{ChangePart, PartEffect, history_of};
+use kctl_state::state::changes::{ChangeRecord, progress};
 use kctl_state::state::history::{HistoryEntry, find_undo_target};
 use kctl_state::state::target::Target;
 
@@ -25,7 +26,18 @@ pub(super) fn suggest_undo(
 ) -> Fix {
     let effects: Vec<_> = planner.list_effects(suspect.change.number).collect();
     if let Some(plugins) = select_plugins(planner, &effects, suspect, incident) {
-        return format_undo(planner.name, suspect.change, plugins);
+        let undo = format_undo(planner.name, suspect.change, plugins);
+        return match find_undo_stopped_by_values(planner, suspect.change) {
+            None => undo,
+            Some(failed) => Fix {
+                command: format!(
+                    "{}; correct the values that it names, then: {}",
+                    suggest_look_at(planner, failed).command,
+                    undo.command
+                ),
+                undo: None,
+            },
+        };
     }
     let command = effects
         .iter()
@@ -43,6 +55,22 @@ pub(super) fn suggest_undo(
         });
     let plugin = incident.plugin.unwrap_or(suspect.plugin);
     fall_back_to_history(planner.name, command, plugin)
+}
+
+/// The last undo of `change`, if the former release has rejected Kong's present values.
+fn find_undo_stopped_by_values<'a>(
+    planner: &UndoPlanner<'a>,
+    change: &ChangeRecord,
+) -> Option<&'a ChangeRecord> {
+    let mut changes = planner.changes.iter();
+    let undo = changes.rfind(|undo| undo.is_undo_of(change.number))?;
+    let steps = undo.steps.iter();
+    let mut operations = steps.flat_map(|step| progress::operations_of(planner.state, step));
+    let is_stopped = operations.any(|operation| {
+        let mut errors = operation.error.iter();
+        errors.any(|error| error.code == Code::CONFIG_BREAKS)
+    });
+    is_stopped.then_some(undo)
 }
 
 /// Suggests a fix when no change in `kctl history` is suspect. The cause may be the plugin's last

@@ -21,7 +21,7 @@ use kctl_protocol::preview;
 use kctl_protocol::proto::v1::{
     BatchAccepted, OperationAccepted, RemoveBatchRequest, RemovePreview, RemoveRequest,
 };
-use kctl_protocol::report::ReportDetail;
+use kctl_protocol::report::{Mark, ReportDetail};
 use kctl_protocol::suggestion::SuggestedCommand;
 
 use crate::cli::{RemovalArgs, RemoveStep};
@@ -209,7 +209,10 @@ async fn rehearse(
         }
     }
     let effect = RemovalEffect::rehearse(ctx, args, &previews).await;
-    show_plan(args.flow.progress, effect.list_findings(detail()));
+    let mut findings = effect.list_findings(detail());
+    // The user has decided, so only warnings and failures still matter.
+    findings.retain(|line| detail() == ReportDetail::Full || line.mark != Mark::Edit);
+    show_plan(args.flow.progress, findings);
     effect.ensure_passed()
 }
 

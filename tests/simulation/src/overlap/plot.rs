@@ -119,11 +119,10 @@ impl Action {
     }
 
     /// The index of the route that it affects.
-    pub fn route(&self) -> Option<usize> {
+    pub fn route(&self) -> usize {
         match self {
-            Self::Set(edit) => Some(edit.route),
-            Self::Upgrade { .. } => Some(0),
-            Self::RemoveSpare => None,
+            Self::Set(edit) => edit.route,
+            Self::Upgrade { .. } | Self::RemoveSpare => 0,
         }
     }
 

@@ -425,6 +425,7 @@ fn files_stay_while_another_plugin_requires_them() {
         "--all-nodes",
         "--yes",
         "--detach",
+        "--accept=rehearsal",
     ]);
     assert_eq!(output.code, 0, "{output:?}");
 

@@ -260,7 +260,8 @@ fn the_result_claims_no_errors_only_if_the_error_log_is_readable() {
     let node = &cluster.nodes()[0];
     restart_with_settings(node, &[("proxy_access_log", "off")]);
     let _clients = start_clients(&cluster.nodes());
-    let output = install(&cluster, "1.1.0", "", &["--probe", "GET /r"]);
+    let probe = ["--probe", "GET /r", "--probe-status", "502"];
+    let output = install(&cluster, "1.1.0", "", &probe);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(output.stdout.contains("no Lua errors"), "{output:?}");
 
@@ -270,7 +271,7 @@ fn the_result_claims_no_errors_only_if_the_error_log_is_readable() {
     assert_contains(&plan, "kctl does not see status codes");
 
     restart_with_settings(node, &[("proxy_error_log", "/dev/null")]);
-    let output = install(&cluster, "1.2.0", "", &["--probe", "GET /r"]);
+    let output = install(&cluster, "1.2.0", "", &probe);
     assert!(
         output.stdout.contains("cannot read the error log"),
         "{output:?}"

@@ -99,15 +99,18 @@ fn a_dry_run_names_differences_and_assumptions_and_changes_nothing() {
             ("1000", "2000"),
             "route keyed: guard now runs before key-auth",
         ),
-        (
-            asks_provider,
-            "if the service of guard refuses the connection",
-        ),
     ] {
         let output = gateway.rehearse(edit, &[]);
         assert_eq!(output.code, 0, "{output:?}");
         assert_contains(&(output.stderr + &output.stdout), expected);
     }
+    // Every gateway meets an outage, so that assumption excuses no error.
+    let output = gateway.rehearse(asks_provider, &[]);
+    assert_contains(
+        &output.stdout,
+        "if the service of guard refuses the connection",
+    );
+    output.fails_with("REHEARSAL_FAILED");
     assert_eq!(reload_counts(&gateway.cluster), reloads);
     gateway.assert_nothing_left_the_rehearsal();
 }

@@ -438,7 +438,7 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
 }
 
 #[test]
-fn migrations_are_finished_before_the_command_ends() {
+fn a_teardown_waits_until_a_later_command_needs_it() {
     let local_kong = LocalKong::start();
     let conf = &local_kong.node.conf;
     local_kong
@@ -458,8 +458,18 @@ fn migrations_are_finished_before_the_command_ends() {
         ))
         .ok();
 
-    let migration_list = run_kong(&local_kong.node, &["migrations", "list", "-c", conf]);
-    assert!(migration_list.contains("001_more"), "{migration_list}");
+    let list_migrations = || run_kong(&local_kong.node, &["migrations", "list", "-c", conf]);
+    assert!(list_migrations().contains("Pending"));
+    assert_eq!(
+        local_kong.json(&["status"])["attention"],
+        serde_json::json!([])
+    );
+
+    let all = [("000_base", false), ("001_more", true), ("002_last", false)];
+    let third = plugins::with_migrations(local_kong.temp(), "moody", "3.0.0", &all);
+    local_kong.install(&third).ok();
+    let migration_list = list_migrations();
+    assert!(migration_list.contains("002_last"), "{migration_list}");
     assert!(!migration_list.contains("Pending"), "{migration_list}");
     assert_eq!(
         local_kong.json(&["status"])["attention"],

@@ -94,6 +94,7 @@ impl<'a> Search<'a> {
             }
             ChangePart::Release(operation) => operation.finished_at?,
         };
+        let served_at = served_at.max(self.find_end_of_later_changes(&suspect, worst)?);
         let thrown: u64 = errors.iter().map(|series| series.error.count).sum();
         let mut routes = self.list_routes(suspect.part, worst.node).into_iter();
         let (route, _) = routes.find(|(_, by_node)| {
@@ -110,6 +111,32 @@ impl<'a> Search<'a> {
                 error.file, error.line
             ),
         })
+    }
+
+    /// When the plugin's later changes ceased to act; `None` while one runs. They may have failed,
+    /// and the errors until then are theirs.
+    fn find_end_of_later_changes(
+        &self,
+        suspect: &PartEffect<'_>,
+        errors: &ErrorSeries<'_>,
+    ) -> Option<Timestamp> {
+        let Self { state, group, .. } = *self;
+        let later = group.changes.iter().filter(|change| {
+            change.number > suspect.change.number && change.list_plugins().contains(suspect.plugin)
+        });
+        let mut end = Timestamp::default();
+        for change in later {
+            if progress::is_running(state, group, change) {
+                return None;
+            }
+            for step in &change.steps {
+                let served_at = progress::revision_of(group, step)
+                    .and_then(|revision| find_served_at(revision, errors.config_delay_ms));
+                let ends = progress::operations_of(state, step).flat_map(|own| own.finished_at);
+                end = ends.chain(served_at).fold(end, Timestamp::max);
+            }
+        }
+        Some(end)
     }
 
     fn is_due_to(&self, part: ChangePart<'_>, series: &ErrorSeries<'_>) -> bool {

@@ -127,7 +127,11 @@ mod tests {
 
         let mut accepting = conditions();
         accepting.intended.findings = true;
-        assert!(recent.find_passed(&preview(0), &accepting).is_none());
+        assert!(recent.find_passed(&preview(0), &accepting).is_some());
+
+        let mut lenient = remember_previews(1);
+        lenient.0[0].conditions = accepting;
+        assert!(lenient.find_passed(&preview(0), &conditions()).is_none());
     }
 
     #[test]

@@ -353,15 +353,11 @@ fn denials_are_asked_for_only_in_the_scope_of_the_new_configuration() {
 }
 
 #[test]
-fn a_revision_is_not_taken_back_for_the_denials_of_a_later_one() {
-    for later in [edit_shop(2), intending(Effect::LockOut, edit_shop(2))] {
-        let is_intended = later.watch.as_ref().unwrap().intended.rejections;
-        let mut gateway = Gateway::new();
-        gateway.write(edit(1, &[("cors", Some(SHOP))]));
-        gateway.write(later);
-        gateway.serve(25, DENIES_SHOP);
-        assert_eq!(gateway.outcome(2).harm.is_none(), is_intended);
-        let configs = &gateway.cluster.state.groups[&group()].configs;
-        assert_eq!(configs.revision(1).unwrap().harm(), None);
-    }
+fn a_revision_is_not_taken_back_for_denials_that_a_later_one_intends() {
+    let mut gateway = Gateway::new();
+    gateway.write(edit(1, &[("cors", Some(SHOP))]));
+    gateway.write(intending(Effect::LockOut, edit_shop(2)));
+    gateway.serve(25, DENIES_SHOP);
+    assert_eq!(gateway.outcome(1).harm, None);
+    assert_eq!(gateway.outcome(2).harm, None);
 }

@@ -48,10 +48,14 @@ fn list_lines(scene: &Scene) -> Vec<String> {
 }
 
 #[test]
-fn another_status_only_warns() {
-    for (former, new) in [(200, 401), (401, 200), (200, 503)] {
+fn an_opening_or_a_5xx_fails_and_the_denial_of_an_invented_request_warns() {
+    for (former, new, severity) in [
+        (200, 401, "warning"),
+        (401, 200, "failure"),
+        (200, 503, "failure"),
+    ] {
         let scene = change(generated(), answer(former), answer(new));
-        assert_eq!(scene.summarize(), format!("warning: {former} → {new}"));
+        assert_eq!(scene.summarize(), format!("{severity}: {former} → {new}"));
     }
 }
 

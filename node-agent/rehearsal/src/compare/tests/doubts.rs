@@ -9,7 +9,6 @@ const REFUSED: &str = "the service of guard refuses the connection";
 #[test]
 fn an_error_names_the_part_that_its_call_used() {
     for (need, assumption) in [
-        (MissingPart::Service, REFUSED),
         (MissingPart::Network, "guard lacks the network"),
         (MissingPart::Database, "guard lacks Kong's database"),
         (
@@ -30,6 +29,20 @@ fn an_error_names_the_part_that_its_call_used() {
     ] {
         throw_among_inventions(&[need]).assert_warns_if(assumption);
     }
+}
+
+#[test]
+fn an_outage_excuses_no_error() {
+    let report = throw_among_inventions(&[MissingPart::Service]).report();
+    assert_eq!(report.differences[0].severity, Severity::Failure);
+    assert_eq!(report.differences[0].assumptions, [REFUSED]);
+
+    let throws = throw_in_filter(&[MissingPart::UpstreamAnswer]);
+    assert!(
+        Scene::unchanged(200)
+            .then(with_upstream(502), relay(502), throws)
+            .stops()
+    );
 }
 
 #[test]
@@ -76,13 +89,13 @@ fn an_error_after_a_replaced_upstream_warns() {
 }
 
 #[test]
-fn an_error_for_one_answer_of_the_upstream_warns() {
+fn an_error_for_one_good_answer_of_the_upstream_warns() {
     let scene = Scene::unchanged(200).then(
-        with_upstream(404),
-        relay(404),
+        with_upstream(204),
+        relay(204),
         throw_in_filter(&[MissingPart::UpstreamAnswer]),
     );
-    scene.assert_warns_if("the upstream answers 404");
+    scene.assert_warns_if("the upstream answers 204");
 }
 
 #[test]
@@ -93,7 +106,7 @@ fn an_error_for_every_status_stops_unless_the_plugin_read_more() {
     ] {
         let scene = Scene::of(generated(), answer(200), throw_in_filter(&[need]));
         scene.assert_warns_if("the upstream answers 200 with invented JSON");
-        let scene = scene.then(with_upstream(404), relay(404), throw_in_filter(&[need]));
+        let scene = scene.then(with_upstream(204), relay(204), throw_in_filter(&[need]));
         assert_eq!(scene.stops(), stops);
     }
 }
@@ -137,13 +150,13 @@ fn an_earlier_need_excuses_its_own_error_and_a_circuit_breaker_but_no_other_erro
         (answer(503), false),
         (throw_at(2, "typo", &[]), true),
     ] {
-        let scene = Scene::of(generated(), answer(200), throw(&[MissingPart::Service]));
+        let scene = Scene::of(generated(), answer(200), throw(&[MissingPart::Network]));
         assert_eq!(scene.then(variant(), answer(200), later).stops(), stops);
     }
 }
 
 #[test]
-fn an_error_after_a_cached_failure_warns() {
+fn an_error_after_a_cached_failure_stops() {
     let scene = Scene::of(
         generated(),
         answer(200),
@@ -151,7 +164,7 @@ fn an_error_after_a_cached_failure_warns() {
     )
     .again(answer(200), answer(200))
     .then(variant(), answer(200), throw(&[]));
-    scene.assert_warns_if(REFUSED);
+    assert!(scene.stops());
 }
 
 #[test]

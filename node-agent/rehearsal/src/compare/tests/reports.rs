@@ -36,7 +36,7 @@ fn the_default_answer_of_the_upstream_comes_first() {
     };
     for other_line in [6, 7] {
         Scene::unchanged(200)
-            .then(with_upstream(404), relay(404), throw_late(other_line))
+            .then(with_upstream(204), relay(204), throw_late(other_line))
             .then(variant(), answer(200), throw_late(7))
             .assert_warns_if("the upstream answers 200 with invented JSON");
     }

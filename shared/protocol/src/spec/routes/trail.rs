@@ -43,7 +43,7 @@ struct Threshold {
 /// Ordered from weak to strong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Suspicion {
-    /// There are too few answers for statistics, but some look harmful.
+    /// There are too few answers or no past for statistics, but some answers look harmful.
     Hint,
     /// The share of a harmful [`Kind`] of answers has risen significantly.
     Rise { g_statistic: u64 },
@@ -201,7 +201,9 @@ impl Trail {
     pub fn rate_suspicion(&self) -> Option<Suspicion> {
         let all = self.sum();
         let has_few_answers = self.has_few_answers();
-        let mut strongest = None;
+        // A route may have had no request before a change that fails them all.
+        let has_only_failed = all.successes == 0 && all.own_errors() > 0;
+        let mut strongest = has_only_failed.then_some(Suspicion::Hint);
         let mut counts_since = RouteCounts::default();
         for span in self.spans.iter().rev() {
             counts_since += span.counts;

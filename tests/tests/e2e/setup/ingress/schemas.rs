@@ -106,7 +106,7 @@ fn a_configuration_that_arrives_after_the_preflight_stops_the_reload() {
 }
 
 #[test]
-fn an_undo_stops_if_a_later_post_has_lost_the_value_of_its_field() {
+fn an_undo_posts_the_default_that_a_later_post_has_lost() {
     let (cluster, pod) = start_with_field(OPTIONAL);
     cluster.install(&write_release(&cluster, "2.0.0", "")).ok();
     let mut edited = limits_object();
@@ -114,15 +114,10 @@ fn an_undo_stops_if_a_later_post_has_lost_the_value_of_its_field() {
     post_plugins(&pod, &[edited]);
 
     let reloads = cluster.sighup_count(&pod);
-    cluster.kctl(&["undo", "--yes"]).fails_with("config.suffix");
-    assert_eq!(cluster.sighup_count(&pod), reloads);
-    assert_eq!(read_answer(&pod).unwrap(), "2.0.0");
-
-    let forced = ["undo", "2", "--force-config"];
-    cluster
-        .kctl(&["undo", "--yes", "--force-config"])
-        .fails_with(&forced.join(" "));
-    cluster.kctl(&forced).ok();
+    cluster.kctl(&["undo", "--yes"]).ok();
+    until("the former release to have its default", || {
+        (read_answer(&pod)? == "1.0.0!").then_some(())
+    });
     assert_eq!(cluster.sighup_count(&pod), reloads + 1);
 }
 

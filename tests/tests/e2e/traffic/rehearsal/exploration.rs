@@ -136,22 +136,21 @@ fn ignoring_a_denial_of_the_provider_fails_twice_with_equal_reports() {
 }
 
 #[test]
-fn a_new_denial_or_an_error_that_depends_on_the_upstream_only_warns() {
+fn a_new_denial_or_an_error_that_depends_on_a_good_answer_only_warns() {
     let gateway = start_with_three_routes();
     let text = gateway.rehearse(MISSPELLS_METHOD, &[]).ok();
     assert_contains(&text, "▲ route pay, OPTIONS without credentials: 200 → 401");
 
-    for (edit, error) in [
-        (EXPECTS_CONTENT_TYPE, "attempt to index"),
-        (COUNTS_ITEMS, "attempt to get length of field 'items'"),
-    ] {
-        let text = gateway.rehearse(edit, &[]).ok();
-        assert_contains(&text, error);
-        assert_contains(
-            &text,
-            "but the rehearsal warns of 1 error, if the upstream answers",
-        );
-    }
+    let text = gateway.rehearse(COUNTS_ITEMS, &[]).ok();
+    assert_contains(&text, "attempt to get length of field 'items'");
+    assert_contains(
+        &text,
+        "but the rehearsal warns of 1 error, if the upstream answers",
+    );
+
+    let output = gateway.rehearse(EXPECTS_CONTENT_TYPE, &[]);
+    assert_contains(&output.stdout, "if the upstream answers 404");
+    output.fails_with("REHEARSAL_FAILED");
     gateway.assert_nothing_left_the_rehearsal();
 }
 

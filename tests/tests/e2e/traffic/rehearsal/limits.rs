@@ -104,6 +104,7 @@ fn under_a_quota_scratch_kongs_have_a_low_priority_and_more_time() {
         assert(tonumber(niceness) > 0)
     end"#;
     let release = plugins::with_code(cluster.temp(), NAME, "2.0.0", code);
-    let output = cluster.install_with(&release, &["--dry-run", "--rehearse"]);
-    assert_contains(&output.ok(), "Rehearsed 1 of 1 configuration");
+    let output = cluster.install_with(&release, &["--dry-run", "--rehearse", "--accept=slower"]);
+    let report = output.ok();
+    assert_contains(&report, "the request now waits 6 s");
 }

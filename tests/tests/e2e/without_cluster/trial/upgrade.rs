@@ -75,7 +75,7 @@ impl Upgrade {
     /// The part of the output about a comparison that stops nothing.
     #[track_caller]
     pub fn describe(&self, edit: Edit<'_>) -> String {
-        let text = self.compare(edit, &[]).ok();
+        let text = self.compare(edit, &["--accept=slower"]).ok();
         let start = text.find("Compared with").expect(&text);
         text[start..].to_owned()
     }

@@ -13,9 +13,9 @@ use crate::traffic::verdict::shares::describe_rise;
 use crate::traffic::verdict::time::find_slow_limit_ms;
 
 /// Whether these answers have no success, and mostly no 429: a tight rate limit also denies every
-/// request for a while.
+/// request for a while. A request that has reached a failing upstream was not denied.
 pub(super) fn is_lockout(counts: RouteCounts) -> bool {
-    counts.successes == 0 && counts.throttled <= counts.client_errors / 2
+    counts.successes + counts.upstream_errors == 0 && counts.throttled <= counts.client_errors / 2
 }
 
 /// A route's usual time ignores the slowest tenth of its answers.

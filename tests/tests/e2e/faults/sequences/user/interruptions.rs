@@ -28,6 +28,7 @@ impl User {
             path.to_str().unwrap(),
             "-y",
             super::ACCEPT_DENIALS,
+            super::ACCEPT_OPENINGS,
         ];
         args.extend(option);
         self.interrupt(&args, &[]);

@@ -16,7 +16,7 @@ use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::routes::{self, RouteScope, RouteSelector};
 use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::changes::{ChangeRecord, progress};
-use kctl_state::state::configs::ConfigRevision;
+use kctl_state::state::configs::{ConfigRevision, RevisionWatch};
 use kctl_state::state::model::{ClusterState, Group};
 use kctl_state::state::operation::{Operation, OperationKind, TrafficCheck, decode_place};
 
@@ -198,8 +198,8 @@ pub fn list_changes<'a>(
     changes
 }
 
-/// The newest unchecked parts that came during the watch of another. Their routes tell whose harm
-/// that watch sees.
+/// The newest parts that came during the watch of another, and are unchecked or have passed with an
+/// intended effect. Their routes tell whose harm that watch sees.
 fn list_unchecked_rivals<'a>(
     state: &'a ClusterState,
     name: &GroupName,
@@ -226,7 +226,7 @@ fn list_unchecked_rivals<'a>(
         }
         if let Some(revision) = progress::revision_of(group, step)
             && let Some(watch) = &revision.watch
-            && watch.check == TrafficCheck::Off
+            && (watch.check == TrafficCheck::Off || has_passed_with_intent(revision, watch))
             && !watch.scopes.is_empty()
             && watch.written_at.is_none_or(|at| at > since)
         {
@@ -241,6 +241,11 @@ fn list_unchecked_rivals<'a>(
         }
     }
     rivals
+}
+
+fn has_passed_with_intent(revision: &ConfigRevision, watch: &RevisionWatch) -> bool {
+    let has_intent = !watch.intended.is_empty() || !watch.asked.is_empty();
+    has_intent && !revision.has_open_watch() && revision.harm().is_none()
 }
 
 /// Whether the applier's Kong may belong to the hybrid `cluster`.

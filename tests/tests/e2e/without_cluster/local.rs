@@ -477,7 +477,7 @@ fn a_teardown_waits_until_a_later_command_needs_it() {
     );
 
     // Each command starts the member and the agent again, and they still know of the teardown.
-    let lacking = plugins::working(local_kong.temp(), "moody", "3.0.0");
+    let lacking = plugins::working(local_kong.temp(), "moody", "4.0.0");
     local_kong
         .install(&lacking)
         .fails_with("MIGRATION_IRREVERSIBLE");

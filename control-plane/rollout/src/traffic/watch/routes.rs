@@ -27,7 +27,8 @@ use crate::traffic::verdict::routes::{MIN_ROUTE_ANSWERS, TestedRequests, list_li
 /// For how long rule 3 holds, once a node serves the change.
 const SAMPLE_MS: u64 = 2_500;
 /// Rule 3 holds longer on a route where the change may affect only some requests. A success there
-/// may be that of another consumer or route, and so says little about the change.
+/// may be that of another consumer or route, and so says little about the change. It also holds
+/// longer if the log has no times, because slow requests then show only while they are in flight.
 const LONGER_SAMPLE_MS: u64 = 6_000;
 /// The watch waits for a route whose requests are at most this far apart on average. That includes
 /// one request a second, spread over three nodes.
@@ -73,15 +74,20 @@ impl RouteWatch<'_> {
             || self.lacks_sample(&self.collect(TestedRequests::Node), WATCH_REQUESTS);
 
         // Then test each route and each pool.
+        let mut reports = self.nodes.iter().map(|node| node.routes.report);
+        let lacks_times = self.relevant.contains(&Harm::Slowness)
+            && reports.any(|report| report.blind_spots.times.is_some());
         let mut awaited_places = BTreeSet::new();
         for (tested, label) in self.list_routes_and_pools() {
             let sample = self.collect(tested);
             needs_proof |= self.is_unusual(&sample, total.before);
             // `is_certain` means that the change affects every request of the route.
-            let lacks_sample = if label.is_certain {
-                self.lacks_sample(&sample, MIN_ROUTE_ANSWERS)
+            let lacks_sample = if !label.is_certain {
+                self.lacks_longer_sample(&sample, WATCH_REQUESTS)
+            } else if lacks_times {
+                self.lacks_longer_sample(&sample, MIN_ROUTE_ANSWERS)
             } else {
-                self.lacks_longer_sample(&sample)
+                self.lacks_sample(&sample, MIN_ROUTE_ANSWERS)
             };
             // For a route in a pool, rule 2 is left to that pool. A pool, or a route outside of
             // any, must pass rules 2 and 3 itself, and is named to the user.
@@ -170,9 +176,9 @@ impl RouteWatch<'_> {
             && self.expects_requests(sample, MAX_PAUSE_MS)
     }
 
-    fn lacks_longer_sample(&self, sample: &Sample) -> bool {
+    fn lacks_longer_sample(&self, sample: &Sample, size: u64) -> bool {
         sample.served_ms < LONGER_SAMPLE_MS
-            && sample.served.answers() < WATCH_REQUESTS
+            && sample.served.answers() < size
             && self.expects_requests(sample, MAX_PAUSE_MS)
     }
 

@@ -99,15 +99,16 @@ fn an_error_for_one_good_answer_of_the_upstream_warns() {
 }
 
 #[test]
-fn an_error_for_every_status_stops_unless_the_plugin_read_more() {
-    for (need, stops) in [
+fn an_error_for_every_status_is_certain_unless_the_plugin_read_more() {
+    for (need, is_certain) in [
         (MissingPart::UpstreamStatus, true),
         (MissingPart::UpstreamAnswer, false),
     ] {
         let scene = Scene::of(generated(), answer(200), throw_in_filter(&[need]));
         scene.assert_warns_if("the upstream answers 200 with invented JSON");
-        let scene = scene.then(with_upstream(204), relay(204), throw_in_filter(&[need]));
-        assert_eq!(scene.stops(), stops);
+        let scene = scene.then(with_upstream(404), relay(404), throw_in_filter(&[need]));
+        let assumptions = &scene.report().differences[0].assumptions;
+        assert_eq!(assumptions.is_empty(), is_certain);
     }
 }
 

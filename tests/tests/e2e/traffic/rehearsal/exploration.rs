@@ -62,6 +62,7 @@ const EXPECTS_CONTENT_TYPE: Edit = (
 const COUNTS_ITEMS: Edit = (
     "-- LATER PHASE",
     "function Handler:response()
+       if kong.service.response.get_status() ~= 200 then return end
        kong.ctx.plugin.count = #cjson.decode(kong.service.response.get_raw_body()).items
      end",
 );

@@ -16,10 +16,12 @@ use crate::traffic::verdict::routes::{MIN_ROUTE_ANSWERS, NodeRoutes, TestedReque
 
 /// Three windows of this length must be slow in a row.
 const WINDOW_MS: u64 = 4_000;
+/// Old workers leave and new ones connect to Kong's event broker meanwhile, which hides requests.
+const SETTLING_MS: u64 = 1_500;
 const MIN_READINGS: u64 = 3;
 /// With more requests in flight than this, chance hides those of a small route.
 const MAX_USUAL_IN_FLIGHT: f64 = 1.0;
-const MIN_ADDED_IN_FLIGHT: f64 = 0.3;
+const MIN_ADDED_IN_FLIGHT: f64 = 0.25;
 const MIN_ADDED_MS: f64 = 500.0;
 /// The mean reading lies at least this far above the lowest if the added requests come and go. A
 /// websocket or one long download stays.
@@ -76,12 +78,11 @@ fn judge_flows<'a>(
     if since.upstream_errors > 0 || usual.moving > MAX_USUAL_IN_FLIGHT {
         return None;
     }
-    let added = usual.find_added(since)?;
-    let latest = history.since(change.from.max(history.until.minus_ms(WINDOW_MS)));
-    usual.find_added(latest)?;
+    let settled_at = change.from.plus_ms(SETTLING_MS);
+    let added = usual.find_added(history.since(settled_at))?;
     let is_shared = |peer: &History<'_>| {
         let usual = UsualLoad::measure(*peer, change.at);
-        usual.is_some_and(|usual| usual.find_added(peer.since(change.from)).is_some())
+        usual.is_some_and(|usual| usual.find_added(peer.since(settled_at)).is_some())
     };
     if change.peers.iter().any(is_shared) {
         return None;
@@ -95,7 +96,7 @@ fn judge_flows<'a>(
         .max_by_key(|route| (route.is_stuck(since.ms), route.answers))?;
     let is_stuck = route.is_stuck(since.ms);
     let has_evidence = is_stuck || route.answers >= MIN_ROUTE_ANSWERS;
-    let certainty = if since.ms < 3 * WINDOW_MS {
+    let certainty = if since.ms < SETTLING_MS + 3 * WINDOW_MS {
         Certainty::Suspected
     } else if has_evidence && usual.is_lastingly_exceeded(history, !is_stuck) {
         Certainty::Clear
@@ -171,7 +172,7 @@ mod tests {
     use super::*;
 
     const CHANGED_AT: u64 = 30_000;
-    const WATCHED_MS: u64 = 13_000;
+    const WATCHED_MS: u64 = 14_000;
 
     /// A node with 20 requests a second. `in_flight` gives the reading at each time since the change.
     fn record(in_flight: impl Fn(u64) -> u64) -> Timeline {
@@ -226,7 +227,7 @@ mod tests {
         );
         assert!(!is_stopped(&with_pauses, &calm, 200), "a quick route");
         assert!(!is_stopped(&record(|_| 1), &calm, 8), "a websocket");
-        let download = record(|ms| u64::from((2_000..11_500).contains(&ms)));
+        let download = record(|ms| u64::from((3_000..12_500).contains(&ms)));
         assert!(!is_stopped(&download, &calm, 8));
     }
 }

@@ -20,8 +20,12 @@ const WINDOW_MS: u64 = 4_000;
 const SETTLING_MS: u64 = 1_500;
 const MIN_READINGS: u64 = 3;
 /// With more requests in flight than this, chance hides those of a small route.
-const MAX_USUAL_IN_FLIGHT: f64 = 1.0;
+const MAX_USUAL_IN_FLIGHT: f64 = 0.5;
 const MIN_ADDED_IN_FLIGHT: f64 = 0.25;
+/// A short time has few readings, so it needs only this part of that rise.
+const PART_IN_SHORT_TIME: f64 = 0.6;
+/// A rise by this much just before the change is no chance, and so belongs to the usual load.
+const EARLY_RISE: f64 = 0.5;
 const MIN_ADDED_MS: f64 = 500.0;
 /// The mean reading lies at least this far above the lowest if the added requests come and go. A
 /// websocket or one long download stays.
@@ -79,10 +83,16 @@ fn judge_flows<'a>(
         return None;
     }
     let settled_at = change.from.plus_ms(SETTLING_MS);
-    let added = usual.find_added(history.since(settled_at))?;
+    let settled = history.since(settled_at);
+    let is_early = settled.ms < 3 * WINDOW_MS;
+    let added = usual.find_added(settled, if is_early { PART_IN_SHORT_TIME } else { 1.0 })?;
     let is_shared = |peer: &History<'_>| {
         let usual = UsualLoad::measure(*peer, change.at);
-        usual.is_some_and(|usual| usual.find_added(peer.since(settled_at)).is_some())
+        usual.is_some_and(|usual| {
+            usual
+                .find_added(peer.since(settled_at), PART_IN_SHORT_TIME)
+                .is_some()
+        })
     };
     if change.peers.iter().any(is_shared) {
         return None;
@@ -96,7 +106,7 @@ fn judge_flows<'a>(
         .max_by_key(|route| (route.is_stuck(since.ms), route.answers))?;
     let is_stuck = route.is_stuck(since.ms);
     let has_evidence = is_stuck || route.answers >= MIN_ROUTE_ANSWERS;
-    let certainty = if since.ms < SETTLING_MS + 3 * WINDOW_MS {
+    let certainty = if is_early {
         Certainty::Suspected
     } else if has_evidence && usual.is_lastingly_exceeded(history, !is_stuck) {
         Certainty::Clear
@@ -136,8 +146,15 @@ impl UsualLoad {
         if past.readings < MIN_READINGS || past.requests < MIN_BASELINE_REQUESTS {
             return None;
         }
-        let mean =
-            mean_in_flight(past, 0.0).max(mean_in_flight(measure_just_before(node, at), 0.0));
+        let (earlier, lately) = (
+            mean_in_flight(past, 0.0),
+            mean_in_flight(measure_just_before(node, at), 0.0),
+        );
+        let mean = if lately >= earlier + EARLY_RISE {
+            lately
+        } else {
+            earlier
+        };
         Some(Self {
             mean,
             moving: mean - find_lowest_reading(node.up_to(at), at.minus_ms(past.ms)),
@@ -146,22 +163,24 @@ impl UsualLoad {
     }
 
     /// The additional requests in flight, if neither chance nor more traffic explains them.
-    fn find_added(&self, window: Counts) -> Option<f64> {
+    fn find_added(&self, window: Counts, part: f64) -> Option<f64> {
         let growth = window.requests as f64 / (self.requests_per_ms * window.ms.max(1) as f64);
         let added = mean_in_flight(window, self.mean);
-        let limit = MIN_ADDED_IN_FLIGHT + self.moving * growth.max(1.0);
+        let limit = part * MIN_ADDED_IN_FLIGHT + self.moving * (growth.max(1.0) - 0.5);
         (window.readings >= MIN_READINGS && added >= limit).then_some(added)
     }
 
     /// Whether each of the last three windows has additional requests.
     fn is_lastingly_exceeded(&self, node: History<'_>, needs_turnover: bool) -> bool {
-        (0..3).all(|age| {
-            let history = node.up_to(node.until.minus_ms(age * WINDOW_MS));
-            let window = history.last(WINDOW_MS);
-            let lowest = find_lowest_reading(history, history.until.minus_ms(WINDOW_MS));
-            self.find_added(window).is_some()
-                && (!needs_turnover || mean_in_flight(window, lowest) >= MIN_TURNOVER + self.moving)
-        })
+        let before = |windows: u64| node.until.minus_ms(windows * WINDOW_MS);
+        let is_exceeded = |age| {
+            let window = node.up_to(before(age)).last(WINDOW_MS);
+            self.find_added(window, PART_IN_SHORT_TIME).is_some()
+        };
+        // One long request that shows in all three windows spans the one in the middle.
+        let staying = find_lowest_reading(node.up_to(before(1)), before(2));
+        let turnover = mean_in_flight(node.since(before(3)), staying) - self.moving;
+        (0..3).all(is_exceeded) && (!needs_turnover || turnover >= MIN_TURNOVER)
     }
 }
 

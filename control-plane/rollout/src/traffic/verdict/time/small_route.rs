@@ -106,12 +106,13 @@ fn judge_flows<'a>(
         .max_by_key(|route| (route.is_stuck(since.ms), route.answers))?;
     let is_stuck = route.is_stuck(since.ms);
     let has_evidence = is_stuck || route.answers >= MIN_ROUTE_ANSWERS;
-    let certainty = if is_early {
-        Certainty::Suspected
-    } else if has_evidence && usual.is_lastingly_exceeded(history, !is_stuck) {
+    if !is_early && !(has_evidence && usual.is_lastingly_exceeded(history)) {
+        return None;
+    }
+    let certainty = if !is_early && (is_stuck || usual.has_turnover(history)) {
         Certainty::Clear
     } else {
-        return None;
+        Certainty::Suspected
     };
     let effect = match route.answers {
         0 => "has had no answer".to_owned(),
@@ -171,16 +172,20 @@ impl UsualLoad {
     }
 
     /// Whether each of the last three windows has additional requests.
-    fn is_lastingly_exceeded(&self, node: History<'_>, needs_turnover: bool) -> bool {
-        let before = |windows: u64| node.until.minus_ms(windows * WINDOW_MS);
-        let is_exceeded = |age| {
-            let window = node.up_to(before(age)).last(WINDOW_MS);
+    fn is_lastingly_exceeded(&self, node: History<'_>) -> bool {
+        (0..3).all(|age| {
+            let window = node
+                .up_to(node.until.minus_ms(age * WINDOW_MS))
+                .last(WINDOW_MS);
             self.find_added(window, PART_IN_SHORT_TIME).is_some()
-        };
-        // One long request that shows in all three windows spans the one in the middle.
+        })
+    }
+
+    /// Whether those requests come and go. One long request would span the window in the middle.
+    fn has_turnover(&self, node: History<'_>) -> bool {
+        let before = |windows: u64| node.until.minus_ms(windows * WINDOW_MS);
         let staying = find_lowest_reading(node.up_to(before(1)), before(2));
-        let turnover = mean_in_flight(node.since(before(3)), staying) - self.moving;
-        (0..3).all(is_exceeded) && (!needs_turnover || turnover >= MIN_TURNOVER)
+        mean_in_flight(node.since(before(3)), staying) - self.moving >= MIN_TURNOVER
     }
 }
 

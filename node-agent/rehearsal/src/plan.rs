@@ -192,8 +192,12 @@ pub enum ClientKind {
     Migrated,
     /// The former `acl` admits its group, and the new one denies it.
     NewlyDenied,
-    /// The former `acl` denies its group, and the new one admits it.
+    /// The same, but the new `acl` admits another group in its place. That may be a typo.
+    Replaced,
+    /// The former `acl` denies its group, and the new one names it as allowed.
     NewlyAdmitted,
+    /// The former `acl` denies its group, and the new one admits it without naming it.
+    NoLongerDenied,
     /// It sends the credential in a less usual place.
     Elsewhere,
     /// Its token has this algorithm, as those of some real consumers do.

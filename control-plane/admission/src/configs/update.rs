@@ -8,7 +8,7 @@ use kctl_kong_config::{exchange, variables};
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::intent::IntendedEffects;
+use kctl_protocol::intent::{Effect, IntendedEffects};
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::rehearsal::RehearsalReport;
@@ -259,7 +259,12 @@ fn build_watch(update: &ConfigUpdate, compared: &ComparedRequest) -> RevisionWat
         ..RevisionWatch::default()
     };
     let affected = collect_scopes(noticeable().map(routes_of));
-    for effect in BTreeSet::from_iter(answer.asked.values().copied()) {
+    let mut asked = BTreeSet::from_iter(answer.asked.values().copied());
+    // A creation asks for its plugin's own denials, and not for those of an upstream.
+    if report.is_some_and(RehearsalReport::only_changes_upstream_requests) {
+        asked.remove(&Effect::LockOut);
+    }
+    for effect in asked {
         let asking = noticeable().filter(|change| answer.asked.get(&change.id) == Some(&effect));
         let scopes = collect_scopes(asking.map(routes_of));
         if scopes == affected {

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::routes::LaterReport;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::Counts;
 use kctl_rollout::route_watches::part_key;
@@ -155,7 +156,11 @@ impl<'a> ViewSources<'a> {
             latest_at: errors.iter().map(|series| series.latest_at).max()?,
             is_recurring: pause_ms.is_some_and(|pause_ms| pause_ms < RECURRENCE_MS),
             config_delay_ms: first.config_delay_ms,
-            clue: RouteClue::None,
+            // Errors after the answer, or in a timer, leave all routes without 5xx.
+            clue: match later::routes::find_report(self.fleet, first.node) {
+                Some(report) if has_failing_route(report) => RouteClue::Spares(&report.spared),
+                _ => RouteClue::None,
+            },
         })
     }
 
@@ -183,4 +188,15 @@ impl<'a> ViewSources<'a> {
             },
         })
     }
+}
+
+fn has_failing_route(report: &LaterReport) -> bool {
+    let mut suspected = report.trails.values().filter(|trail| trail.is_suspected());
+    suspected.any(|trail| {
+        trail
+            .series
+            .spans
+            .last()
+            .is_some_and(|span| span.counts.own_errors() > 0)
+    })
 }

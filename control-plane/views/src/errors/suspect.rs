@@ -56,8 +56,11 @@ pub(super) fn find<'a>(
                 .into_iter()
                 .find(|suspect| suspect.key() == *key && suspect.effect.undone_by.is_none());
         }
-        // The routes of these changes are fine.
-        RouteClue::Spares(keys) => suspects.retain(|suspect| !keys.contains(&suspect.key())),
+        // The routes of these changes are fine. A release that throws is suspect all the same.
+        RouteClue::Spares(keys) => suspects.retain(|suspect| {
+            let is_release = matches!(suspect.effect.part, ChangePart::Release(_));
+            !keys.contains(&suspect.key()) || (is_release && incident.plugin.is_some())
+        }),
         RouteClue::None => {}
     }
     suspects.retain(|suspect| suspect.reaches(group) && suspect.may_have_caused(incident));

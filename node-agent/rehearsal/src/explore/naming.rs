@@ -126,7 +126,8 @@ fn describe_credential(credential: &InventedCredential) -> String {
     let remark = match credential.holder {
         ClientKind::Usual => String::new(),
         ClientKind::Migrated => " (sent the new way)".into(),
-        ClientKind::NewlyDenied => " (of a newly denied group)".into(),
+        ClientKind::NoLongerDenied => " (of a formerly denied group)".into(),
+        ClientKind::NewlyDenied | ClientKind::Replaced => " (of a newly denied group)".into(),
         ClientKind::NewlyAdmitted => " (of a newly allowed group)".into(),
         ClientKind::Elsewhere => format!(" (in the {})", name_place(&credential.inputs[0])),
         ClientKind::Signing(algorithm) => format!(" ({algorithm})"),

@@ -104,6 +104,14 @@ impl RehearsalReport {
         }
     }
 
+    /// Whether an upstream gets other requests, and no request is newly denied.
+    pub fn only_changes_upstream_requests(&self) -> bool {
+        let mut kinds = self.differences.iter().map(|difference| difference.kind);
+        !self.spares_upstreams
+            && !self.differences.is_empty()
+            && kinds.all(|kind| kind != DifferenceKind::Denied)
+    }
+
     /// Turns the failures into warnings that `intended` allows.
     pub fn accept(&mut self, intended: IntendedEffects) {
         for difference in &mut self.differences {

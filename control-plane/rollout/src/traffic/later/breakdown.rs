@@ -62,7 +62,7 @@ pub fn list(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<Breakdow
             group,
         };
         let plugins = by_plugin.into_iter();
-        breakdowns.extend(plugins.filter_map(|(plugin, errors)| search.find(plugin, errors)));
+        breakdowns.extend(plugins.filter_map(|(plugin, errors)| search.find(plugin, &errors)));
     }
     breakdowns
 }
@@ -76,18 +76,39 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    fn find(&self, plugin: &str, mut errors: Vec<ErrorSeries<'a>>) -> Option<Breakdown> {
+    fn find(&self, plugin: &str, errors: &[ErrorSeries<'a>]) -> Option<Breakdown> {
         let mut all = effects::list(self.state, self.group, &self.group.changes);
         all.retain(|effect| effect.plugin == plugin);
-        let suspect = *effects::list_lasting(&all).first()?;
-        errors.retain(|series| self.is_due_to(suspect.part, series));
-        let worst = errors.iter().max_by_key(|series| series.error.count)?;
-        if suspect.is_undo() || !self.may_undo(&suspect, worst) {
-            return None;
+        for suspect in effects::list_lasting(&all) {
+            if suspect.is_undo() || !errors.iter().any(|series| self.may_undo(&suspect, series)) {
+                return None;
+            }
+            let breakdown = self.test(suspect, all.first()?.part, errors);
+            // Values on other routes say nothing about the change before them.
+            if breakdown.is_some() || matches!(suspect.part, ChangePart::Release(_)) {
+                return breakdown;
+            }
         }
+        None
+    }
+
+    /// The breakdown on one of the suspect's routes. `newest` is the last part of its plugin.
+    fn test(
+        &self,
+        suspect: PartEffect<'a>,
+        newest: ChangePart<'a>,
+        errors: &[ErrorSeries<'a>],
+    ) -> Option<Breakdown> {
+        let plugin = suspect.plugin;
+        let errors = Vec::from_iter(
+            errors
+                .iter()
+                .filter(|series| self.is_due_to(suspect.part, series)),
+        );
+        let worst = errors.iter().max_by_key(|series| series.error.count)?;
 
         // The plugin's newest part may be an undo, whose effect has yet to show.
-        let served_at = match all.first()?.part {
+        let served_at = match newest {
             ChangePart::Configs(revision) => find_served_at(revision, worst.config_delay_ms)?,
             ChangePart::Release(operation) if operation.phase == Phase::Paused => {
                 operation.last_progress_at()

@@ -41,14 +41,21 @@ pub fn choose(
     }
 
     let admitted_by = |group: &str| both_acls.each_ref().map(|acl| is_admitted(acl, group));
+    let allowed = row::texts(&both_acls[1]["allow"]);
+    let admits_another = groups
+        .iter()
+        .any(|group| admitted_by(group) == [false, true]);
     let mut chosen = Vec::new();
     for (kind, admission) in ADMISSIONS {
         if let Some(&group) = groups.iter().find(|group| admitted_by(group) == admission) {
             // If no group passes both `acl`s, the first client found stands in as the usual one.
-            let kind = if chosen.is_empty() {
-                ClientKind::Usual
-            } else {
-                kind
+            let kind = match kind {
+                _ if chosen.is_empty() => ClientKind::Usual,
+                ClientKind::NewlyDenied if admits_another => ClientKind::Replaced,
+                ClientKind::NewlyAdmitted if !allowed.contains(&group) => {
+                    ClientKind::NoLongerDenied
+                }
+                kind => kind,
             };
             chosen.push((kind, Some(group.to_owned())));
         }

@@ -87,3 +87,16 @@ fn a_plugin_that_throws_for_every_request_of_a_route_soon_after_its_change_is_un
         );
     }
 }
+
+#[test]
+fn later_values_on_another_route_do_not_take_the_blame() {
+    let mut gateway = Gateway::new();
+    gateway.change(edit(1, &[("cors", Some(SHOP))]), SERVES_ALL);
+    gateway.change(edit(2, &[("cors", Some(BLOG))]), SERVES_ALL);
+    gateway.serve(5, SERVES_ALL);
+    assert_eq!(list_undone(&mut gateway, FAILS_SHOP), [1]);
+    assert_eq!(
+        gateway.list_fixes_for(&Code::PLUGIN_THROWS),
+        ["kctl undo 1"]
+    );
+}

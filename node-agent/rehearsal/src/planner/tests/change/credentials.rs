@@ -66,6 +66,26 @@ fn both_documents_have_a_new_anonymous_consumer() {
 }
 
 #[test]
+fn an_acl_that_replaces_or_drops_a_demand_meets_the_clients_that_it_does_not_name() {
+    use ClientKind::{NewlyAdmitted, NewlyDenied, NoLongerDenied, Replaced, Usual};
+    for (new, holders) in [
+        (json!({"allow": ["gold"]}), vec![Usual, NewlyDenied]),
+        (
+            json!({"allow": ["gold", "silvr"]}),
+            vec![Usual, Replaced, NewlyAdmitted],
+        ),
+        (json!({"deny": ["banned"]}), vec![Usual, NoLongerDenied]),
+    ] {
+        let former = global("acl", json!({"allow": ["gold", "silver"]}));
+        let plan = plan_writing(
+            &[global("key-auth", json!({})), former],
+            &[on_route("a", "acl", new)],
+        );
+        assert_eq!(list_holders(&plan), holders);
+    }
+}
+
+#[test]
 fn a_new_acl_meets_a_consumer_outside_its_groups() {
     let plan = plan_writing(
         &[global("key-auth", json!({}))],

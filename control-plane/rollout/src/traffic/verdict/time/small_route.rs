@@ -21,11 +21,12 @@ const SETTLING_MS: u64 = 1_500;
 const MIN_READINGS: u64 = 3;
 /// With more requests in flight than this, chance hides those of a small route.
 const MAX_USUAL_IN_FLIGHT: f64 = 0.5;
-const MIN_ADDED_IN_FLIGHT: f64 = 0.25;
+const MIN_ADDED_IN_FLIGHT: f64 = 0.35;
 /// A short time has few readings, so it needs only this part of that rise.
-const PART_IN_SHORT_TIME: f64 = 0.6;
+const PART_IN_SHORT_TIME: f64 = 0.4;
 /// A rise by this much just before the change is no chance, and so belongs to the usual load.
 const EARLY_RISE: f64 = 0.5;
+const MIN_DEVIATIONS: f64 = 3.0;
 const MIN_ADDED_MS: f64 = 500.0;
 /// The mean reading lies at least this far above the lowest if the added requests come and go. A
 /// websocket or one long download stays.
@@ -109,7 +110,8 @@ fn judge_flows<'a>(
     if !is_early && !(has_evidence && usual.is_lastingly_exceeded(history)) {
         return None;
     }
-    let certainty = if !is_early && (is_stuck || usual.has_turnover(history)) {
+    let is_beyond_chance = usual.is_significant(added, settled) && usual.has_turnover(history);
+    let certainty = if !is_early && (is_stuck || is_beyond_chance) {
         Certainty::Clear
     } else {
         Certainty::Suspected
@@ -138,6 +140,7 @@ struct UsualLoad {
     mean: f64,
     /// The part of `mean` that is not always there.
     moving: f64,
+    readings: f64,
     requests_per_ms: f64,
 }
 
@@ -159,6 +162,7 @@ impl UsualLoad {
         Some(Self {
             mean,
             moving: mean - find_lowest_reading(node.up_to(at), at.minus_ms(past.ms)),
+            readings: past.readings as f64,
             requests_per_ms: past.requests as f64 / past.ms.max(1) as f64,
         })
     }
@@ -169,6 +173,15 @@ impl UsualLoad {
         let added = mean_in_flight(window, self.mean);
         let limit = part * MIN_ADDED_IN_FLIGHT + self.moving * (growth.max(1.0) - 0.5);
         (window.readings >= MIN_READINGS && added >= limit).then_some(added)
+    }
+
+    /// Whether the window's `added` requests are more than both samples of readings vary by. Their
+    /// counts are taken as Poisson.
+    fn is_significant(&self, added: f64, window: Counts) -> bool {
+        // A few readings may all have missed the usual requests.
+        let usual = self.moving.max(0.5 / self.readings);
+        let variance = usual / self.readings + (usual + added) / window.readings as f64;
+        added >= MIN_DEVIATIONS * variance.sqrt()
     }
 
     /// Whether each of the last three windows has additional requests.
@@ -193,6 +206,9 @@ impl UsualLoad {
 mod tests {
     use kctl_protocol::timeline::{SLICE_MS, Slice, Timeline};
 
+    use rand::rngs::SmallRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
     use super::*;
 
     const CHANGED_AT: u64 = 30_000;
@@ -200,14 +216,24 @@ mod tests {
 
     /// A node with 20 requests a second. `in_flight` gives the reading at each time since the change.
     fn record(in_flight: impl Fn(u64) -> u64) -> Timeline {
+        record_beside(|| 0, in_flight)
+    }
+
+    /// `others` draws the requests in flight on the other routes.
+    fn record_beside(mut others: impl FnMut() -> u64, in_flight: impl Fn(u64) -> u64) -> Timeline {
         let mut timeline = Timeline::default();
         for end in (SLICE_MS..=CHANGED_AT + WATCHED_MS).step_by(SLICE_MS as usize) {
-            let read = |at: u64| at.checked_sub(CHANGED_AT + 1).map_or(0, &in_flight);
-            let readings = [read(end - SLICE_MS / 2), read(end)];
+            // Before the change, the agent reads once a second.
+            let times = match end {
+                ..=CHANGED_AT => Vec::from_iter(end.is_multiple_of(1_000).then_some(end)),
+                _ => vec![end - SLICE_MS / 2, end],
+            };
+            let read = |at: u64| others() + at.checked_sub(CHANGED_AT + 1).map_or(0, &in_flight);
+            let readings = Vec::from_iter(times.into_iter().map(read));
             let slice = Slice {
                 counts: Counts {
                     requests: 10,
-                    readings: 2,
+                    readings: readings.len() as u64,
                     in_flight: readings.iter().sum(),
                     ..Counts::default()
                 },
@@ -253,5 +279,28 @@ mod tests {
         assert!(!is_stopped(&record(|_| 1), &calm, 8), "a websocket");
         let download = record(|ms| u64::from((3_000..12_500).contains(&ms)));
         assert!(!is_stopped(&download, &calm, 8));
+    }
+
+    /// `docs/maintainers/verdicts.md` quotes these rates.
+    #[test]
+    fn chance_seldom_stops_a_change_and_a_quiet_node_shows_a_slow_route() {
+        const CHANGES: u64 = 10_000;
+        let calm = record(|_| 0);
+        for (usual, least_found) in [(0.05, 9_000), (0.2, 7_500), (0.4, 4_500)] {
+            let count_stopped = |in_flight: fn(u64) -> u64| {
+                let stopped = (0..CHANGES).filter(|seed| {
+                    let mut rng = SmallRng::seed_from_u64(*seed);
+                    let others =
+                        || (0..20).filter(|_| rng.random_bool(usual / 20.0)).count() as u64;
+                    is_stopped(&record_beside(others, in_flight), &calm, 6)
+                });
+                stopped.count() as u64
+            };
+            let healthy = count_stopped(|_| 0);
+            let slow = count_stopped(|ms| u64::from(ms % 2_200 < 1_200));
+            println!("{usual} in flight: {healthy} healthy and {slow} slow of {CHANGES} stopped");
+            assert!(healthy * 500 < CHANGES);
+            assert!(slow >= least_found);
+        }
     }
 }

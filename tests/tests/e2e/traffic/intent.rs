@@ -114,7 +114,9 @@ fn a_release_that_throws_for_all_later_requests_is_undone_once() {
     });
     assert_contains(problem["message"].as_str().unwrap(), "route r");
     wait_for_status(cluster, "/r?odd=1", 200);
-    assert_eq!(cluster.loaded_versions(PLUGIN), [Some("1.0.0".to_owned())]);
+    until("every worker to run the former release", || {
+        (cluster.loaded_versions(PLUGIN) == [Some("1.0.0".to_owned())]).then_some(())
+    });
 }
 
 #[test]

@@ -8,7 +8,6 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::spec::NodeStatus;
-use kctl_protocol::spec::migration::Migration;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::batch;
 use kctl_state::state::migrations::MigrationProgress;
@@ -118,18 +117,11 @@ fn has_due_teardown(state: &ClusterState, upgrade: &Operation) -> bool {
     })
 }
 
-fn list_new(operation: &Operation) -> Vec<&Migration> {
-    operation
-        .migrations
-        .iter()
-        .flat_map(|plan| plan.list_new())
-        .collect()
-}
-
 /// Whether the operation, or another of its batch, brings new migrations.
 fn runs_migrations(state: &ClusterState, operation: &Operation) -> bool {
-    let mut batch = batch::siblings(state, operation).chain([operation]);
-    !operation.policy.rehearsal_only && batch.any(|own| !list_new(own).is_empty())
+    let batch = batch::siblings(state, operation).chain([operation]);
+    let mut plans = batch.flat_map(|own| &own.migrations);
+    !operation.policy.rehearsal_only && plans.any(|plan| !plan.list_new().is_empty())
 }
 
 /// Holds the first reload of an operation with migrations, while a teardown that they need runs.

@@ -148,11 +148,13 @@ impl<'a> TrafficWatch<'a> {
     ) {
         let own = Suspect::of_watch(self, node, suspects);
         node.findings.retain(|finding| {
-            let sharing = rivals.iter().filter(|rival| match finding.tested {
+            if !self.is_other_harm(finding) {
+                return true;
+            }
+            let mut sharing = rivals.iter().filter(|rival| match finding.tested {
                 TestedRequests::Route(route) => rival.may_cover(node.traffic, route, self.now),
                 _ => true,
             });
-            let mut sharing = sharing.filter(|_| self.is_other_harm(finding));
             if sharing
                 .clone()
                 .any(|rival| rival.may_intend(finding.harm.effect()))

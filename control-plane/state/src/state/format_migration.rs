@@ -129,7 +129,7 @@ fn hand_over_watches(group: &mut Group) {
     }
 }
 
-/// Before format 8, no opening stopped a removal or a revision. Those that still run keep that.
+/// Before format 8, no opening stopped a removal or a revision. So each running one intends openings.
 fn keep_intents(state: &mut ClusterState) {
     for operation in state.operations.values_mut() {
         if operation.kind == OperationKind::Remove && !operation.phase.has_ended() {

@@ -27,7 +27,7 @@ use kctl_rollout::route_watches::list_changes;
 use kctl_rollout::waiting::WaitingOn;
 use kctl_state::desired::node_spec;
 use kctl_state::state::command::{Event, Rejection};
-use kctl_state::state::configs::{ConfigRevision, RevisionWatch, WatchOutcome};
+use kctl_state::state::configs::{ConfigRevision, RevisionEdits, RevisionWatch, WatchOutcome};
 use kctl_state::state::maintenance::GroupChange;
 use kctl_state::state::model::NodeFacts;
 use kctl_state::state::operation::{RequestKey, TrafficCheck};
@@ -595,4 +595,20 @@ fn old_revisions_are_forgotten_if_no_change_refers_to_them() {
     assert_eq!(kept[0].number, 11);
     assert!(cluster.state.artifacts().contains(&revision(30).set));
     assert!(!cluster.state.artifacts().contains(&revision(10).set));
+}
+
+/// The record of a revision that edits nothing.
+pub fn no_edits() -> RevisionEdits {
+    RevisionEdits {
+        by_plugin: BTreeMap::new(),
+        values: Digest::of(b""),
+        variable_fields: Default::default(),
+        only_adopts: false,
+        is_repair: false,
+        kept: Vec::new(),
+        completes: Default::default(),
+        meets_drift: Default::default(),
+        has_former_edits: false,
+        lists_deleted: false,
+    }
 }

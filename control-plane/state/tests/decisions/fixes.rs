@@ -64,14 +64,7 @@ fn write(world: &mut World, plugins: &[&str], service: &str, reverts: Option<u32
                 .map(|plugin| ((*plugin).to_owned(), edits.clone()))
                 .collect(),
             values: plain.set,
-            variable_fields: Default::default(),
-            only_adopts: false,
-            is_repair: false,
-            kept: Vec::new(),
-            completes: Default::default(),
-            meets_drift: Default::default(),
-            has_former_edits: false,
-            lists_deleted: false,
+            ..crate::configs::no_edits()
         }),
         reverts,
         ..plain

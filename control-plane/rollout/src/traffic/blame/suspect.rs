@@ -123,7 +123,7 @@ impl<'a> Suspect<'a> {
     }
 
     pub fn may_intend(&self, effect: Effect) -> bool {
-        !self.part.intent().stops(effect) || self.part.asks_in_places(effect)
+        self.part.may_intend(effect)
     }
 
     fn has_plugin(&self, plugin: &str) -> bool {

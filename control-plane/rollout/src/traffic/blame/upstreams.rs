@@ -27,9 +27,12 @@ pub(super) fn explain_outage(
 }
 
 fn may_fail_on_own_routes(node: &ChangedNode<'_>) -> bool {
-    let Some(routes) = node.routes.filter(|_| node.counts_by_route()) else {
+    let Some(routes) = node.routes else {
         return true;
     };
+    if !node.counts_by_route() {
+        return true;
+    }
     let from = routes.node_time(node.counts_from);
     let listed = routes.watched.listed.values().map(|route| &route.series);
     let mut all = listed.chain([&routes.watched.total]);

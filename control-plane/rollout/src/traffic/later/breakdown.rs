@@ -181,6 +181,9 @@ impl<'a> Search<'a> {
             ChangePart::Release(operation) => operation.policy.rolls_back_harm(),
             ChangePart::Configs(revision) => revision.check() == TrafficCheck::Enforce,
         };
+        if !is_checked || progress::is_running(self.state, self.group, suspect.change) {
+            return false;
+        }
         let none_extended = BTreeSet::new();
         let parts = recent::list_parts(
             self.state,
@@ -189,11 +192,9 @@ impl<'a> Search<'a> {
             &none_extended,
             self.now,
         );
-        is_checked
-            && !progress::is_running(self.state, self.group, suspect.change)
-            && parts
-                .iter()
-                .any(|recent| recent.group == self.name && recent.part.is(suspect.part))
+        parts
+            .iter()
+            .any(|recent| recent.group == self.name && recent.part.is(suspect.part))
     }
 
     /// The part's routes, with the answers of the nodes that have it. `node` is one of them.

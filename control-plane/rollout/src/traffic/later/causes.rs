@@ -199,11 +199,10 @@ impl Cause<'_> {
 
     /// Whether a person may have made the change for this very effect.
     fn may_intend(&self, harm: Harm) -> bool {
-        let mut intent = self.recent.part.intent();
-        if self.fate != Fate::Lasts {
-            intent = intent | IntendedEffects::of_undo();
-        }
-        !intent.stops(harm.effect()) || self.recent.part.asks_in_places(harm.effect())
+        let effect = harm.effect();
+        let is_meant_by_undo =
+            self.fate != Fate::Lasts && !IntendedEffects::of_undo().stops(effect);
+        is_meant_by_undo || self.recent.part.may_intend(effect)
     }
 
     /// Whether the route still gave a usual answer after all workers had this change.

@@ -70,6 +70,11 @@ impl ChangePart<'_> {
         matches!(self, Self::Configs(revision) if revision.watch.iter().any(|watch| watch.asked.contains_key(&effect)))
     }
 
+    /// Whether it asks for `effect` on any of its routes.
+    pub fn may_intend(&self, effect: Effect) -> bool {
+        !self.intent().stops(effect) || self.asks_in_places(effect)
+    }
+
     /// Whether its rehearsal has shown that the upstreams get the same requests as before.
     pub fn spares_upstreams(&self) -> bool {
         match self {

@@ -60,13 +60,7 @@ pub fn next_revision(world: &World) -> ConfigRevision {
         by_plugin: BTreeMap::from([("cors".to_owned(), of_cors)]),
         values: digest_of(&format!("edits {number}")),
         variable_fields: BTreeMap::new(),
-        only_adopts: false,
-        is_repair: false,
-        kept: Vec::new(),
-        completes: Default::default(),
-        meets_drift: Default::default(),
-        has_former_edits: false,
-        lists_deleted: false,
+        ..crate::configs::no_edits()
     };
     ConfigRevision {
         edits: Some(edits),

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_admission::change::plan_undo;
 use kctl_protocol::codes::Code;
-use kctl_protocol::digest::Digest;
 use kctl_protocol::intent::Effect;
 use kctl_protocol::proto::v1;
 use kctl_protocol::routes::{
@@ -75,15 +74,7 @@ fn edit(number: u32, configs: &[(&str, Option<RouteKey>)]) -> ConfigRevision {
     ConfigRevision {
         edits: Some(RevisionEdits {
             by_plugin,
-            values: Digest::of(b""),
-            variable_fields: Default::default(),
-            only_adopts: false,
-            is_repair: false,
-            kept: Vec::new(),
-            completes: Default::default(),
-            meets_drift: Default::default(),
-            has_former_edits: false,
-            lists_deleted: false,
+            ..super::no_edits()
         }),
         watch: Some(watch),
         ..revision(number)

@@ -50,7 +50,8 @@ struct RouteFlow<'a> {
 impl RouteFlow<'_> {
     /// Whether its clients wait so long that they send far less, or get no answer at all.
     fn is_stuck(&self, ms: u64) -> bool {
-        let (answers, expected) = (self.answers as f64, self.usual_per_ms * ms as f64);
+        let answers = self.answers as f64;
+        let expected = self.usual_per_ms * ms as f64;
         answers * STUCK_FACTOR <= expected && expected - answers >= MIN_MISSING_ANSWERS
     }
 }
@@ -59,7 +60,8 @@ pub(in crate::traffic) fn find_slow_route(
     change: NodeChangeTraffic<'_>,
     routes: NodeRoutes<'_>,
 ) -> Option<TrafficFinding> {
-    let (at, from) = (routes.node_time(change.at), routes.node_time(change.from));
+    let at = routes.node_time(change.at);
+    let from = routes.node_time(change.from);
     let flows = routes.watched.listed.values().map(|route| {
         let past = route.series.between(at.minus_ms(ROUTE_PAST_MS)..at);
         RouteFlow {
@@ -150,10 +152,8 @@ impl UsualLoad {
         if past.readings < MIN_READINGS || past.requests < MIN_BASELINE_REQUESTS {
             return None;
         }
-        let (earlier, lately) = (
-            mean_in_flight(past, 0.0),
-            mean_in_flight(measure_just_before(node, at), 0.0),
-        );
+        let earlier = mean_in_flight(past, 0.0);
+        let lately = mean_in_flight(measure_just_before(node, at), 0.0);
         let mean = if lately >= earlier + EARLY_RISE {
             lately
         } else {
